@@ -9,6 +9,7 @@ from hsm_pool.client.calls import Call
 from hsm_pool.client.errors import CallIndefinite, CallRefused, from_status
 from hsm_pool.client.pool import Pool
 from hsm_pool.client.retry import retriable
+from hsm_pool.errors import VersionUnreadable
 from mhsm.batch.v1 import batch_pb2, batch_pb2_grpc
 
 _FIELDS: Final = {"SetSecret": "set_secret", "CreateKey": "create_key", "ImportKey": "import_key"}
@@ -47,7 +48,7 @@ def write_all(pool: Pool, calls: Sequence[Call[Any]]) -> Iterator[Any]:
     for call, result in zip(calls, results, strict=True):
         if not result.HasField("error"):
             yield call.parse(getattr(result, _FIELDS[call.method]))
-        elif retriable(error := from_status(result.error)):
+        elif retriable(error := from_status(result.error)) or isinstance(error, VersionUnreadable):
             yield pool.call(call)
         else:
             raise error

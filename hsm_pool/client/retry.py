@@ -5,7 +5,7 @@ This module does no I/O, so that the synchronous and asynchronous clients can sh
 Every call is safe to retry. Reads and cryptographic operations change nothing, and all attempts of a mutation
 carry the same request_id, so it is applied only once. If a partition is unavailable, the call is therefore
 retried on the next partition until its deadline. Errors caused by the request or by an object's state are
-raised at once.
+raised at once, except VersionUnreadable, which may be the fault of one partition's firmware.
 """
 
 from __future__ import annotations
@@ -15,7 +15,15 @@ from collections.abc import Collection
 from dataclasses import dataclass, field
 
 from hsm_pool.client.errors import CallIndefinite, CallRefused, PoolUnreachable
-from hsm_pool.errors import AvailabilityError, InternalError, MHSMError, NotActivated, Overloaded, PoolLocked
+from hsm_pool.errors import (
+    AvailabilityError,
+    InternalError,
+    MHSMError,
+    NotActivated,
+    Overloaded,
+    PoolLocked,
+    VersionUnreadable,
+)
 
 _FIRST_BACKOFF_SECONDS = 0.01
 _LAST_BACKOFF_SECONDS = 0.5
@@ -146,6 +154,8 @@ class Attempts:
     """The latest error of each partition, if it is about the whole pool. Only a majority is believed: one
     partition can be locked while the others serve.
     """
+    _unreadable: dict[int, MHSMError] = field(default_factory=dict)
+    """The error of each partition that could not read the version."""
     _retry_seconds: float = 0.0
     """The longest retry delay that a partition requested in this round."""
 
@@ -167,7 +177,7 @@ class Attempts:
         self.count += 1
         if not error.definite and self.indefinite is None:
             self.indefinite = error
-        if isinstance(error, AvailabilityError | InternalError):
+        if isinstance(error, AvailabilityError | InternalError | VersionUnreadable):
             self._last_response = error
         self.tried.add(index)
         if isinstance(error, Overloaded):
@@ -176,6 +186,9 @@ class Attempts:
         if isinstance(error, NotActivated | PoolLocked | CallRefused):
             self._pool_wide[index] = error
             is_final = len(self.tried) >= partitions and self._majority_error(partitions) is not None
+        elif isinstance(error, VersionUnreadable):
+            self._unreadable[index] = error
+            is_final = False
         else:
             self._pool_wide.pop(index, None)
             is_final = not retriable(error)
@@ -184,20 +197,27 @@ class Attempts:
             raise self.open_outcome or error
         pause = 0.0
         if len(self.tried) >= partitions:
-            self.tried.clear()
-            rounds = self.count // max(1, partitions)
-            limit = min(_LAST_BACKOFF_SECONDS, _FIRST_BACKOFF_SECONDS * 2 ** min(rounds, 10))
-            if limit < _LAST_BACKOFF_SECONDS and not self.budget.spend():
-                limit = _LAST_BACKOFF_SECONDS
-            pause = limit * (0.5 + random.random() / 2)  # noqa: S311 - jitter
-            if self._retry_seconds:
-                # Wait longer in later rounds, so that repeatedly throttled clients do not add load.
-                requested = self._retry_seconds * min(rounds, _RETRY_ROUNDS_MAX)
-                pause = max(pause, requested * (1 + random.random() / 2))  # noqa: S311
-                self.counts.overload_pauses += 1
-                self._retry_seconds = 0.0
+            if len(self._unreadable) > partitions // 2:
+                raise self.open_outcome or next(iter(self._unreadable.values()))
+            pause = self._end_round(partitions)
         if now + pause >= self.deadline:
             raise self.indefinite or self._majority_error(partitions) or self._last_response or error
+        return pause
+
+    def _end_round(self, partitions: int) -> float:
+        """Return the seconds to wait before the partitions are tried again."""
+        self.tried.clear()
+        rounds = self.count // max(1, partitions)
+        limit = min(_LAST_BACKOFF_SECONDS, _FIRST_BACKOFF_SECONDS * 2.0 ** min(rounds, 10))
+        if limit < _LAST_BACKOFF_SECONDS and not self.budget.spend():
+            limit = _LAST_BACKOFF_SECONDS
+        pause = limit * (0.5 + random.random() / 2)  # noqa: S311 - jitter
+        if self._retry_seconds:
+            # Wait longer in later rounds, so that repeatedly throttled clients do not add load.
+            requested = self._retry_seconds * min(rounds, _RETRY_ROUNDS_MAX)
+            pause = max(pause, requested * (1 + random.random() / 2))  # noqa: S311
+            self.counts.overload_pauses += 1
+            self._retry_seconds = 0.0
         return pause
 
     def _majority_error(self, partitions: int) -> MHSMError | None:

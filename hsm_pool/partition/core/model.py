@@ -665,6 +665,8 @@ class Write:
     waiting_since_ms: int = 0
     """If it overwrote unacknowledged writes that were not retained, the time of the first. Its lag runs from
     then."""
+    restates: int | None = None
+    """Set if a recovery only repeats ``enabled``: the number of its region's unsettled disabling, or 0."""
 
     @property
     def estimated_bytes(self) -> int:
@@ -679,7 +681,7 @@ class JournalRecord:
     era: int
     writes: tuple[Write, ...]
     replaced: tuple[Write, ...] = ()
-    """This region's overwritten writes that a lag still holds back. They are sent, but not merged here."""
+    """This region's overwritten writes that must still be sent, as during a lag. They are not merged."""
 
 
 FILLED: Final = "~"

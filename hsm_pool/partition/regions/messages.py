@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from google.protobuf import json_format
 
 from hsm_pool.common.secret import SecretBytes
-from hsm_pool.errors import PermissionDenied, VersionsDiffer
+from hsm_pool.errors import PermissionDenied, VersionsDiffer, WriteNotVerified
 from hsm_pool.partition.backup import contents
 from hsm_pool.partition.backup.contents import StoredObject
 from hsm_pool.partition.core.commands import ItemChange, RegionMessage
@@ -50,7 +50,7 @@ def seal(keys: PoolKeys, generation: int, region: RegionRecord, message: RegionM
         heard_digest=message.heard_digest,
         own_settled=message.own_settled,
         due=message.due,
-        # An unreadable version must not block the link. It is unreadable in the other region too.
+        # A version that no partition can read must not block the link.
         versions=contents.serialize_part(keys, _by_key(message.versions), lambda _: None).reveal(),
     )
     for change in message.changes:
@@ -68,6 +68,7 @@ def open_sealed(keys: PoolKeys, generation: int, region: RegionRecord, sealed: b
     Raises:
         PermissionDenied: The message was changed, or is not from the other region of this link.
         VersionsDiffer: The message has a field that this release does not know.
+        WriteNotVerified: This partition would store another key version than the sender has.
     """
     cipher = _cipher(keys, generation, region.link_id, from_primary=not region.is_primary)
     try:
@@ -76,6 +77,7 @@ def open_sealed(keys: PoolKeys, generation: int, region: RegionRecord, sealed: b
         raise PermissionDenied("the message was changed, or is not from the other region") from None
     encoded = record_pb2.RegionMessage.FromString(plaintext)
     stored = contents.parse_part(keys, SecretBytes(encoded.versions))
+    _check_decoder(encoded.versions)
     own_cursor = names = numbers = None
     if encoded.HasField("own_cursor"):
         own_cursor = encoded.own_cursor
@@ -104,6 +106,16 @@ def open_sealed(keys: PoolKeys, generation: int, region: RegionRecord, sealed: b
             version for entry in stored if isinstance(entry, StoredObject) for version in entry.versions
         ),
     )
+
+
+def _check_decoder(part: bytes) -> None:
+    for key in record_pb2.BackupPart.FromString(part).keys:
+        for sent in key.versions:
+            sent.DiscardUnknownFields()
+            read = codec.encode_version(codec.decode_version(sent))
+            read.ClearField("sealed_material")
+            if read != sent:
+                raise WriteNotVerified.of("a key version of the other region")
 
 
 def _decode_change(change: record_pb2.RegionMessage.Change) -> ItemChange:

@@ -404,6 +404,7 @@ def encode_writes(writes: Iterable[Write]) -> list[record_pb2.Write]:
             value=json.dumps(write.value, ensure_ascii=False),
             created=write.created,
             waiting_since_ms=write.waiting_since_ms,
+            restates=write.restates,
         )
         for write in writes
     ]
@@ -420,6 +421,7 @@ def decode_writes(messages: Iterable[record_pb2.Write]) -> tuple[Write, ...]:
             value=json.loads(message.value),
             created=message.created,
             waiting_since_ms=message.waiting_since_ms,
+            restates=message.restates if message.HasField("restates") else None,
         )
         for message in messages
     )

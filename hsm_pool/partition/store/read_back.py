@@ -13,8 +13,9 @@ import structlog
 
 from hsm_pool.common import logs
 from hsm_pool.errors import WriteNotVerified
-from hsm_pool.partition.core.model import ObjectVersion
+from hsm_pool.partition.core.model import JournalRecord, ObjectVersion, Record, RecordName
 from hsm_pool.partition.core.objects import unreadable
+from hsm_pool.partition.core.regions import items
 from hsm_pool.partition.core.state import Changes
 from hsm_pool.partition.store import chain, codec
 from hsm_pool.partition.store.applied import Decoded, decode_transaction
@@ -78,9 +79,10 @@ def _find_difference(
     if set(decoded.deleted) != deleted or set(transaction.deletes) != set(map(chain.record_key, deleted)):
         return "a deletion"
     for opaque_id, name in decoded.names.items():
-        if snapshot.sealed and snapshot.state.get(name) and _is_misread(snapshot, opaque_id):
-            return f"the previous value of a record of type {name[0]}"
         record = decoded.records[name]
+        for source in (name, *_restated_versions(record)):
+            if is_misread(snapshot, source):
+                return f"the previous value of a record of type {source[0]}"
         # An update keeps the stored material, for which this partition's code is not responsible.
         is_new = not snapshot.table.get(opaque_id)
         if is_new and isinstance(record, ObjectVersion) and not unreadable.is_placeholder(record):
@@ -88,12 +90,22 @@ def _find_difference(
     return ""
 
 
-def _is_misread(snapshot: Snapshot, opaque_id: bytes) -> bool:
+def _restated_versions(record: Record | None) -> list[RecordName]:
+    """Return the versions whose attributes a recovery has copied into a journal for the other region."""
+    if not isinstance(record, JournalRecord):
+        return []
+    restated = {write.field for write in record.writes if write.restates is not None}
+    return list(filter(None, (items.version_of_field(record.item, field) for field in restated)))
+
+
+def is_misread(snapshot: Snapshot, name: RecordName) -> bool:
     """Return whether a stored record changes if it is decoded and encoded.
 
     An update starts from the decoded record, so it would store the decoder's mistake on every partition.
     """
-    assert snapshot.sealed is not None
+    if not snapshot.sealed or not snapshot.state.get(name):
+        return False
+    opaque_id = snapshot.keys.opaque_id(name)
     value = snapshot.sealed.get(chain.record_key(opaque_id))
     assert value is not None
     record_type, _, body = open_record(snapshot.keys, opaque_id, value)

@@ -20,6 +20,7 @@ from hsm_pool.partition.attestation.evidence import certificate_key
 from hsm_pool.partition.core.model import Admission
 from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.firmware.running import running
+from hsm_pool.partition.runtime import peer_reads
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.serving import Serving
 from hsm_pool.partition.services.admin.admission_waits import AdmissionWaits
@@ -92,9 +93,9 @@ class PoolService:
 class PeerService:
     """The gRPC service that partitions call on each other.
 
-    A partition calls a peer for three purposes: to obtain the pool's keys, after proving its own identity
-    with attestation; to have the peer sign a summary of its audit log; and to share the state that the Azure
-    compatibility checks use.
+    A partition calls a peer to obtain the pool's keys, after proving its own identity with attestation; to
+    have the peer sign a summary of its audit log; to share the state that the Azure compatibility checks use;
+    and to ask whether the peer can read a version.
     """
 
     def __init__(self, partition: Partition, compatibility: Compatibility) -> None:
@@ -147,6 +148,14 @@ class PeerService:
     ) -> peer_pb2.SetTransitionResponse:
         self._compatibility.set_own_transition(request)
         return peer_pb2.SetTransitionResponse()
+
+    def CheckVersions(
+        self, request: peer_pb2.CheckVersionsRequest, call: GrpcCall
+    ) -> peer_pb2.CheckVersionsResponse:
+        serving = self._partition.holding_keys()
+        if serving is None:
+            raise self._partition.refusal()
+        return peer_reads.respond(serving.replica.snapshot, request)
 
     def _require_fresh_runtime(self) -> Serving:
         """Return the state that this partition serves requests from, after checking that it is up to date.

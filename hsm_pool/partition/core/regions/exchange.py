@@ -25,6 +25,7 @@ from hsm_pool.partition.core.model import (
     REGION,
     ObjectVersion,
     PeerPhase,
+    RecordName,
     RefillRecord,
     RegionRecord,
     Write,
@@ -118,7 +119,9 @@ def shortened(message: RegionMessage, count: int) -> RegionMessage:
 
 def _with_refill(view: View, cursor: str, message: RegionMessage) -> RegionMessage:
     def whole(item: str) -> ItemChange:
-        fields = items.read(view, item)
+        fields = dict(items.read(view, item))
+        for version_id in fields.get("order", ()):
+            fields.setdefault(f"enabled/{version_id}", False)  # it is unreadable, and may have been disabled
         return ItemChange(item, 0, tuple(Write(field, value=value) for field, value in fields.items()))
 
     following = sorted(item for item in items.all_items(view) if item > cursor)
@@ -129,23 +132,38 @@ def _with_refill(view: View, cursor: str, message: RegionMessage) -> RegionMessa
 
 
 def _with_changes(view: View, message: RegionMessage, candidates: Iterable[ItemChange]) -> RegionMessage:
-    """Add as many of the first changes as fit, with the key versions that they create."""
+    """Add as many of the first changes as fit, with the key versions that they create or update.
+
+    The receiver needs an updated version only if it cannot read its own copy.
+    """
     changes: list[ItemChange] = []
-    versions: list[ObjectVersion] = []
+    versions: dict[RecordName, ObjectVersion] = {}
     size = 0
     for change in candidates:
-        names = (items.version_of_field(change.item, write.field) for write in change.writes if write.value)
-        created = [
-            unreadable.version_or_placeholder(view, ObjectId.parse(name[1]), name[2])
-            for name in names
-            if name
-        ]
-        size += sum(map(estimated_bytes, created)) + sum(write.estimated_bytes for write in change.writes)
+        added = {
+            name: unreadable.version_or_placeholder(view, ObjectId.parse(name[1]), name[2])
+            for name in written_versions([change])
+            if name not in versions
+        }
+        size += sum(map(estimated_bytes, added.values())) + sum(
+            write.estimated_bytes for write in change.writes
+        )
         if changes and (size > limits.GROUP_BYTES_MAX or len(changes) == limits.REGION_MESSAGE_CHANGES_MAX):
             break
         changes.append(change)
-        versions += created
-    return replace(message, changes=tuple(changes), versions=tuple(versions))
+        versions.update(added)
+    return replace(message, changes=tuple(changes), versions=tuple(versions.values()))
+
+
+def written_versions(changes: Iterable[ItemChange]) -> list[RecordName]:
+    """Return the key versions that the changes create or update."""
+    names = (
+        items.version_of_field(change.item, write.field)
+        for change in changes
+        for write in change.writes
+        if write.value is not None
+    )
+    return list(dict.fromkeys(filter(None, names)))
 
 
 def apply(message: RegionMessage, view: View) -> Changes:
@@ -249,9 +267,11 @@ def _apply_changes(changed: Overlay, region: RegionRecord, message: RegionMessag
         current = items.read(changed, change.item)
         record = journal.load(changed, region, change.item)
         merged = merge(record.writes, _with_order(change.writes, current, record.writes))
-        fields = {**current, **resolve(merged)}
+        region = replace(region, received=change.number)
+        region, record = journal.with_corrections(region, replace(record, writes=merged))
+        fields = {**current, **resolve(record.writes)}
         changed.put(items.write(changed, change.item, fields, versions))
-        changed.put(journal.store(changed, region, replace(record, writes=merged)))
+        changed.put(journal.store(changed, region, record))
         if _is_full(changed):
             last = change.number
             break

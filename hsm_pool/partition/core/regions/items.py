@@ -40,7 +40,7 @@ from hsm_pool.partition.core.state import Changes, View, differences, pool_recor
 
 Fields = Mapping[str, Any]
 Versions = Mapping[RecordName, ObjectVersion]
-"""The key versions that came with a message. Only their material and immutable properties are used."""
+"""The key versions that came with a message. Each is used only if this region has no readable copy."""
 
 # The names in the schema, so that a new attribute of a record does not change the format by accident.
 _SETTINGS: Final = ("purge_protection", "key_management_through_arm", "role_delay_ms", "role_delay_id")
@@ -73,11 +73,15 @@ def all_items(view: View) -> set[str]:
 
 
 def version_of_field(item: str, field: str) -> RecordName | None:
-    """Return the name of the key version whose existence a field states, or None for any other field."""
-    kind, _, version_id = field.partition("/")
-    if kind != "version":
+    """Return the name of the key version that a field describes, or None for any other field."""
+    version_id = field.partition("/")[2]
+    if not version_id or not item.startswith("key/"):
         return None
     return version_name(ObjectId.parse(item.removeprefix("key/")), version_id)
+
+
+def is_version_attribute(item: str, field: str) -> bool:
+    return version_of_field(item, field) is not None and not field.startswith("version/")
 
 
 def read(view: View, item: str) -> Fields:
@@ -128,9 +132,10 @@ def _key_fields(view: View, object_id: ObjectId) -> Fields:
     if record.rotation_policy:
         fields["rotation_policy"] = _select(record.rotation_policy, _ROTATION_POLICY)
     for version_id in record.version_ids:
-        version = unreadable.version_or_placeholder(view, object_id, version_id)
+        version = view.get(version_name(object_id, version_id))
         fields[f"version/{version_id}"] = True
-        fields.update((f"{name}/{version_id}", value) for name, value in _attributes(version).items())
+        if isinstance(version, ObjectVersion):  # otherwise its attributes are unknown to this partition
+            fields.update((f"{name}/{version_id}", value) for name, value in _attributes(version).items())
     return fields
 
 
@@ -161,7 +166,9 @@ def _key_records(view: View, object_id: ObjectId, fields: Fields, versions: Vers
         return wanted
     for version_id in present:
         name = version_name(object_id, version_id)
-        version = view.get(name) or versions.get(name)
+        version = view.get(name)
+        if not isinstance(version, ObjectVersion) or unreadable.is_placeholder(version):
+            version = versions.get(name)
         if not isinstance(version, ObjectVersion) or unreadable.is_placeholder(version):
             wanted.pop(name, None)  # any stored bytes stay, because other firmware may be able to read them
             continue

@@ -39,7 +39,7 @@ from hsm_pool.partition.core.model import (
 )
 from hsm_pool.partition.core.objects.rotation import DAY_MS
 from hsm_pool.partition.core.regions import history, items
-from hsm_pool.partition.core.regions.merge import merge
+from hsm_pool.partition.core.regions.merge import merge, outvoted
 from hsm_pool.partition.core.state import Changes, Overlay, View, pool_record
 
 _REPLACED_BYTES_MAX: Final = 128 * 1024
@@ -177,10 +177,35 @@ def _write(region: RegionRecord, field: str, value: Any, time_ms: int) -> Write:
 def _restated(region: RegionRecord, record: JournalRecord, unchanged: items.Fields) -> list[Write]:
     """Write a recovered key's other fields again, so that it survives a purge in the other region.
 
-    They keep their earlier times, or get none, so that they do not win over a concurrent update.
+    They keep their earlier times, or get none, so that they do not win over a concurrent update. A disabling
+    wins whatever its time, so it names the write that it repeats (see :func:`with_corrections`).
     """
     times = {write.field: write.time_ms for write in sorted(record.writes, key=lambda write: write.time_ms)}
-    return [_write(region, field, value, times.get(field, 0)) for field, value in unchanged.items()]
+    disablings = {
+        write.field: write.number if write.restates is None else write.restates
+        for write in record.writes
+        if region.owns(write) and write.value is False
+    }
+    writes = []
+    for field, value in unchanged.items():
+        write = _write(region, field, value, times.get(field, 0))
+        if field.startswith("enabled/"):
+            write = replace(write, restates=disablings.get(field, 0))
+        writes.append(write)
+    return writes
+
+
+def with_corrections(region: RegionRecord, record: JournalRecord) -> tuple[RegionRecord, JournalRecord]:
+    """Add a change that repeats each enabling that a recovery has outvoted in a merged journal.
+
+    The correction cannot outvote a user in turn, because it loses to any concurrent disabling.
+    """
+    enablings = outvoted(record.writes)
+    if not enablings:
+        return region, record
+    region = history.with_change(region, (record.item, enablings))
+    writes = [_write(region, write.field, True, write.time_ms) for write in enablings]
+    return region, _overwrite(region, record, writes)
 
 
 def _with_writes(
@@ -204,6 +229,12 @@ def _with_writes(
             # the two regions' states, however long the link is cut.
             cancelled.add(field)
             continue
+        if value is None and items.is_version_attribute(record.item, field):
+            continue  # a tombstone would erase this region's update, which counts if the other one recovers
+        if value is None and field == "rotation_policy":
+            (policy,) = _restated(region, record, {field: old[field]})
+            added.append(replace(policy, created=created))
+            continue
         if field == "deleted" and value is None:
             # If the other region has added a version or recovered the key, it gets another retention period.
             value = [write.time_ms, write.time_ms + pool_record(view).recoverable_days * DAY_MS]
@@ -221,11 +252,19 @@ def _overwrite(region: RegionRecord, record: JournalRecord, writes: list[Write])
         if earlier.field not in added or not region.owns(earlier) or earlier.number <= region.acknowledged:
             continue
         size += earlier.estimated_bytes
-        if region.lag_ms and earlier.number <= region.sendable and size <= _REPLACED_BYTES_MAX:
+        write = added[earlier.field]
+        # The other region's position must not pass a repeated disabling unless it has received it.
+        is_repeated = write.restates == earlier.number
+        if (
+            (region.lag_ms or is_repeated)
+            and earlier.number <= region.sendable
+            and size <= _REPLACED_BYTES_MAX
+        ):
             replaced.append(earlier)
-        else:
-            since_ms = earlier.waiting_since_ms or earlier.time_ms
-            added[earlier.field] = replace(added[earlier.field], waiting_since_ms=since_ms)
+            continue
+        if is_repeated:
+            write = replace(write, restates=None)
+        added[earlier.field] = replace(write, waiting_since_ms=earlier.waiting_since_ms or earlier.time_ms)
     # A purge destroys a version's material, so its creation can no longer be sent.
     purged = {write.field for write in writes if write.field.startswith("version/") and not write.value}
     sendable = tuple(write for write in replaced if not (write.field in purged and write.value))

@@ -7,7 +7,7 @@ from those. Azure does not document conflicts, so the rules are this simulator's
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from hsm_pool.partition.core.model import Write
@@ -37,6 +37,22 @@ def resolve(merged: Iterable[Write]) -> dict[str, Any]:
             earlier, later = sorted((other, write), key=lambda each: (each.time_ms, each.by_primary))
             values[write.field] = _choose(write.field, earlier.value, later.value)
     return values
+
+
+def outvoted(merged: Sequence[Write]) -> list[Write]:
+    """Return the enablings that lose in :func:`resolve` only because a recovery repeated an older disabling.
+
+    Every release must resolve the same writes to the same value, so the caller writes them again instead.
+    """
+    enablings = {write.field: write for write in merged if write.value is True}
+    found = []
+    for write in merged:
+        other = enablings.get(write.field)
+        if other is None or write.restates is None or write.value is not False:
+            continue
+        if write.restates <= other.seen < write.number and write.seen < other.number:
+            found.append(other)
+    return found
 
 
 def _choose(field: str, earlier: Any, later: Any) -> Any:

@@ -7,21 +7,23 @@ from typing import Final
 
 from hsm_pool import limits
 from hsm_pool.common.region import LINK_CLIENT
-from hsm_pool.errors import InvalidField, PermissionDenied
+from hsm_pool.errors import InvalidField, PermissionDenied, RegionState
 from hsm_pool.partition.ceremony import epochs
-from hsm_pool.partition.core.commands import SetRegionLag
-from hsm_pool.partition.core.model import REFILL, RegionRecord
+from hsm_pool.partition.core.commands import RegionMessage, SetRegionLag
+from hsm_pool.partition.core.model import REFILL, RecordName, RegionRecord, name_of
 from hsm_pool.partition.core.regions import exchange, journal
 from hsm_pool.partition.core.state import State
 from hsm_pool.partition.deadline import boot_time
 from hsm_pool.partition.regions import messages
 from hsm_pool.partition.regions.handover import Handovers
+from hsm_pool.partition.runtime import peer_reads
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.status import PartitionState
 from hsm_pool.partition.services.compat.compatibility import Compatibility
 from hsm_pool.partition.services.pipeline import mutations
 from hsm_pool.partition.services.pipeline.call import Call
 from hsm_pool.partition.store.committer import Mutation
+from hsm_pool.partition.store.snapshot import Snapshot
 from mhsm.region.v1 import region_pb2
 from mhsm.region.v1.region_pb2 import ExchangeChangesResponse, RegionStatus
 
@@ -80,6 +82,7 @@ class Regions:
                 count = int(len(message.changes) * _MERGE_SECONDS_MAX / seconds)
                 message = exchange.shortened(message, max(1, count))
             if progressed:
+                self._require_applicable(call, message)
                 operation = serving.committer.internal_operation("ReplicateChanges")
                 operation.details = {"from": self._partition.region().other_name}
                 serving.committer.submit(Mutation(message, operation=operation), call.deadline)
@@ -93,9 +96,39 @@ class Regions:
         # A write that etcd could still roll back unnoticed must not reach the other region (G6).
         serving.replica.peers.wait_stable(snapshot.head.sequence, call.deadline)
         message = exchange.outgoing(snapshot.state, region, self._sending_time_ms(region))
+        self._leave_to_peers(call, snapshot, list(map(name_of, message.versions)))
         generation = self._generation()
         sealed = messages.seal(serving.keyring(), generation, region, message)
         return ExchangeChangesResponse(message=sealed, status=status, progressed=progressed)
+
+    def _require_applicable(self, call: Call, message: RegionMessage) -> None:
+        """Reject a message with a change that this partition would acknowledge without applying it."""
+        names = exchange.written_versions(message.changes)
+        if not names:
+            return
+        snapshot = self._partition.serving().replica.stable_snapshot(call.deadline)
+        copies = set(map(name_of, message.versions))
+        for name in self._leave_to_peers(call, snapshot, names):
+            if snapshot.state.get(name) is None and name not in copies:  # release 1.4 sends no copy
+                raise RegionState(
+                    "no partition can read a key version that the other region has updated: fix this "
+                    "region's firmware, or upgrade the other region"
+                )
+
+    def _leave_to_peers(self, call: Call, snapshot: Snapshot, names: list[RecordName]) -> list[RecordName]:
+        """Return the stored versions among ``names`` that no partition can read.
+
+        Raises:
+            RegionState: Only a peer may be able to read one. The link then tries the next partition. It is
+                outside the boundary, so the message names no key.
+        """
+        failed = peer_reads.failed_reads(snapshot, names)
+        if peer_reads.peer_can_read(self._partition.settings, snapshot, failed, call.deadline) is not False:
+            raise RegionState(
+                "this partition cannot read a key version, and another one may: roll back or fix any recent "
+                "patch, and start all partitions"
+            )
+        return failed
 
     def _require_link(self, call: Call) -> None:
         if call.identity.principals != (f"client/{LINK_CLIENT}",):

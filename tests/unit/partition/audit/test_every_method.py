@@ -45,6 +45,7 @@ NOT_AUDITED = {
     "/mhsm.peer.v1.PeerService/GetFindings",
     "/mhsm.peer.v1.PeerService/ForgetFindings",
     "/mhsm.peer.v1.PeerService/SetTransition",
+    "/mhsm.peer.v1.PeerService/CheckVersions",
     "/mhsm.compat.v1.CompatService/ListFindings",
     "/mhsm.region.v1.RegionService/GetRegionStatus",
     "/mhsm.region.v1.RegionService/ExchangeChanges",

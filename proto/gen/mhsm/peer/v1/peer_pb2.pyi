@@ -415,3 +415,77 @@ class SetTransitionResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___SetTransitionResponse: _TypeAlias = SetTransitionResponse  # noqa: Y015
+
+@_typing.final
+class CheckVersionsRequest(_message.Message):
+    """Request of CheckVersions."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class Version(_message.Message):
+        """A stored version of a key, secret or certificate."""
+
+        DESCRIPTOR: _descriptor.Descriptor
+
+        OBJECT_ID_FIELD_NUMBER: _builtins.int
+        VERSION_ID_FIELD_NUMBER: _builtins.int
+        DIGEST_FIELD_NUMBER: _builtins.int
+        object_id: _builtins.str
+        """The object's id in the store."""
+        version_id: _builtins.str
+        """The version's id."""
+        digest: _builtins.bytes
+        """The digest of the stored value. A partition that has another value fails with NOT_FRESH."""
+        def __init__(
+            self,
+            *,
+            object_id: _builtins.str = ...,
+            version_id: _builtins.str = ...,
+            digest: _builtins.bytes = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "object_id", b"object_id", "version_id", b"version_id"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    VERSIONS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def versions(self) -> _containers.RepeatedCompositeFieldContainer[Global___CheckVersionsRequest.Version]:
+        """At most 100."""
+
+    def __init__(
+        self,
+        *,
+        versions: _abc.Iterable[Global___CheckVersionsRequest.Version] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["versions", b"versions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CheckVersionsRequest: _TypeAlias = CheckVersionsRequest  # noqa: Y015
+
+@_typing.final
+class CheckVersionsResponse(_message.Message):
+    """Response of CheckVersions."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CAN_READ_FIELD_NUMBER: _builtins.int
+    can_read: _builtins.bool
+    """Whether this partition can read at least one of the versions."""
+    def __init__(
+        self,
+        *,
+        can_read: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["can_read", b"can_read"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CheckVersionsResponse: _TypeAlias = CheckVersionsResponse  # noqa: Y015

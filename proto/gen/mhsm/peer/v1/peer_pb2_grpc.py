@@ -45,6 +45,11 @@ class PeerServiceStub(object):
                 request_serializer=mhsm_dot_peer_dot_v1_dot_peer__pb2.SetTransitionRequest.SerializeToString,
                 response_deserializer=mhsm_dot_peer_dot_v1_dot_peer__pb2.SetTransitionResponse.FromString,
                 )
+        self.CheckVersions = channel.unary_unary(
+                '/mhsm.peer.v1.PeerService/CheckVersions',
+                request_serializer=mhsm_dot_peer_dot_v1_dot_peer__pb2.CheckVersionsRequest.SerializeToString,
+                response_deserializer=mhsm_dot_peer_dot_v1_dot_peer__pb2.CheckVersionsResponse.FromString,
+                )
 
 
 class PeerServiceServicer(object):
@@ -93,6 +98,13 @@ class PeerServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def CheckVersions(self, request, context):
+        """Reports whether this partition can read a stored version that the caller cannot.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_PeerServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -125,6 +137,11 @@ def add_PeerServiceServicer_to_server(servicer, server):
                     servicer.SetTransition,
                     request_deserializer=mhsm_dot_peer_dot_v1_dot_peer__pb2.SetTransitionRequest.FromString,
                     response_serializer=mhsm_dot_peer_dot_v1_dot_peer__pb2.SetTransitionResponse.SerializeToString,
+            ),
+            'CheckVersions': grpc.unary_unary_rpc_method_handler(
+                    servicer.CheckVersions,
+                    request_deserializer=mhsm_dot_peer_dot_v1_dot_peer__pb2.CheckVersionsRequest.FromString,
+                    response_serializer=mhsm_dot_peer_dot_v1_dot_peer__pb2.CheckVersionsResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -236,5 +253,22 @@ class PeerService(object):
         return grpc.experimental.unary_unary(request, target, '/mhsm.peer.v1.PeerService/SetTransition',
             mhsm_dot_peer_dot_v1_dot_peer__pb2.SetTransitionRequest.SerializeToString,
             mhsm_dot_peer_dot_v1_dot_peer__pb2.SetTransitionResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def CheckVersions(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/mhsm.peer.v1.PeerService/CheckVersions',
+            mhsm_dot_peer_dot_v1_dot_peer__pb2.CheckVersionsRequest.SerializeToString,
+            mhsm_dot_peer_dot_v1_dot_peer__pb2.CheckVersionsResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)

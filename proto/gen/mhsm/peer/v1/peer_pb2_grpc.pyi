@@ -45,6 +45,8 @@ class PeerServiceStub:
     """Removes this partition's compatibility findings."""
     SetTransition: _grpc.UnaryUnaryMultiCallable[_peer_pb2.SetTransitionRequest, _peer_pb2.SetTransitionResponse]
     """Notes that Azure would still be working on an object, or that a client has seen the work complete."""
+    CheckVersions: _grpc.UnaryUnaryMultiCallable[_peer_pb2.CheckVersionsRequest, _peer_pb2.CheckVersionsResponse]
+    """Reports whether this partition can read a stored version that the caller cannot."""
 
 @_typing.type_check_only
 class PeerServiceAsyncStub(PeerServiceStub):
@@ -63,6 +65,8 @@ class PeerServiceAsyncStub(PeerServiceStub):
     """Removes this partition's compatibility findings."""
     SetTransition: _aio.UnaryUnaryMultiCallable[_peer_pb2.SetTransitionRequest, _peer_pb2.SetTransitionResponse]  # type: ignore[assignment]
     """Notes that Azure would still be working on an object, or that a client has seen the work complete."""
+    CheckVersions: _aio.UnaryUnaryMultiCallable[_peer_pb2.CheckVersionsRequest, _peer_pb2.CheckVersionsResponse]  # type: ignore[assignment]
+    """Reports whether this partition can read a stored version that the caller cannot."""
 
 class PeerServiceServicer(metaclass=_abc_1.ABCMeta):
     """Served by each partition to the other partitions of its pool."""
@@ -114,5 +118,13 @@ class PeerServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_peer_pb2.SetTransitionResponse, _abc.Awaitable[_peer_pb2.SetTransitionResponse]]:
         """Notes that Azure would still be working on an object, or that a client has seen the work complete."""
+
+    @_abc_1.abstractmethod
+    def CheckVersions(
+        self,
+        request: _peer_pb2.CheckVersionsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_peer_pb2.CheckVersionsResponse, _abc.Awaitable[_peer_pb2.CheckVersionsResponse]]:
+        """Reports whether this partition can read a stored version that the caller cannot."""
 
 def add_PeerServiceServicer_to_server(servicer: PeerServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

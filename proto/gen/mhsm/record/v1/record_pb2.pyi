@@ -2445,6 +2445,7 @@ class Write(_message.Message):
     VALUE_FIELD_NUMBER: _builtins.int
     CREATED_FIELD_NUMBER: _builtins.int
     WAITING_SINCE_MS_FIELD_NUMBER: _builtins.int
+    RESTATES_FIELD_NUMBER: _builtins.int
     field: _builtins.str
     """The field's name, such as "enabled/VERSION"."""
     by_primary: _builtins.bool
@@ -2461,6 +2462,8 @@ class Write(_message.Message):
     """The number of the unsettled change that added the field; 0 if the other region may know of it."""
     waiting_since_ms: _builtins.int
     """If it overwrote unacknowledged writes that were not retained, the time of the first; otherwise 0."""
+    restates: _builtins.int
+    """Set if a recovery only repeats "enabled": the number of its region's unsettled disabling, or 0 for none."""
     def __init__(
         self,
         *,
@@ -2472,12 +2475,15 @@ class Write(_message.Message):
         value: _builtins.str = ...,
         created: _builtins.int = ...,
         waiting_since_ms: _builtins.int = ...,
+        restates: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_restates", b"_restates", "restates", b"restates"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["by_primary", b"by_primary", "created", b"created", "field", b"field", "number", b"number", "seen", b"seen", "time_ms", b"time_ms", "value", b"value", "waiting_since_ms", b"waiting_since_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_restates", b"_restates", "by_primary", b"by_primary", "created", b"created", "field", b"field", "number", b"number", "restates", b"restates", "seen", b"seen", "time_ms", b"time_ms", "value", b"value", "waiting_since_ms", b"waiting_since_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__restates: _TypeAlias = _typing.Literal["restates"]  # noqa: Y015
+    _WhichOneofArgType__restates: _TypeAlias = _typing.Literal["_restates", b"_restates"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__restates) -> _WhichOneofReturnType__restates | None: ...
 
 Global___Write: _TypeAlias = Write  # noqa: Y015
 
