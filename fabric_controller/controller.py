@@ -29,10 +29,10 @@ from fabric_controller.journal import Journal, JournalLocked
 from fabric_controller.json_log import JsonLog
 from fabric_controller.observe import PoolSnapshot, as_document, initial_snapshot, observe
 from fabric_controller.own_files import open_own_file
-from fabric_controller.planner import Act, Done, Halt, plan
+from fabric_controller.planner import Act, Done, Halt, new_failures, plan
 from fabric_controller.report import work_document
 from fabric_controller.settings import FabricSettings
-from fabric_controller.work import Issuer, Work
+from fabric_controller.work import Issuer, Work, failure_entry
 
 POLL_SECONDS: Final = 1.0
 
@@ -220,6 +220,8 @@ def take_step(
     with journal.exclusive(_JOURNAL_SECONDS) as work:
         if work.counter != counter:
             return False
+        for image in new_failures(snapshot, work):
+            journal.append(failure_entry(image))
         decision = plan(snapshot, work, time.time_ns() // 1_000_000)
         match decision:
             case Act(verb, partition, argument):
@@ -270,7 +272,7 @@ def run(
             )
         work = journal.refresh()
         status_file.update(snapshot, work, time.monotonic())
-        if work.goal is not None:
+        if work.goal is not None or new_failures(snapshot, work):
             try:
                 take_step(journal, client, snapshot, counter, logger)
             except JournalLocked:  # an operator's command, possibly hung, has the lock: retry next round

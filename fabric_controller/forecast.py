@@ -10,25 +10,27 @@ from typing import Final
 
 from fabric_controller.observe import PartitionView, PoolSnapshot, State, Status
 from fabric_controller.planner import INCARNATIONS_PER_ADMISSION, Act, Decision, plan
-from fabric_controller.work import OK, Attempt, Goal, RollOut, Verb, Work
+from fabric_controller.work import OK, Attempt, FailedImage, Goal, RollOut, Verb, Work
 
 STEPS_MAX: Final = 100
 """Upper bound on simulated commands. A restart, patch or replacement needs at most five per partition."""
 
 
-def forecast(snapshot: PoolSnapshot, goal: Goal, drained: frozenset[int]) -> tuple[tuple[Act, ...], Decision]:
+def forecast(
+    snapshot: PoolSnapshot, goal: Goal, drained: frozenset[int], failed_images: tuple[FailedImage, ...] = ()
+) -> tuple[tuple[Act, ...], Decision]:
     """Simulate a restart, patch or replacement; return its commands and outcome (Done, Wait or Halt).
 
     ``drained`` holds the partitions that an operator has drained.
     """
     snapshot = PoolSnapshot(tuple(map(_confirmed, snapshot.partitions)))
-    work = Work(goal=goal, drained=drained)
+    work = Work(goal=goal, drained=drained, failed_images=failed_images)
     steps: tuple[Act, ...] = ()
     decision = plan(snapshot, work, 0)
     while isinstance(decision, Act) and len(steps) < STEPS_MAX:
         steps = (*steps, decision)
         snapshot = _apply_command(snapshot, decision, goal)
-        attempt = Attempt(len(steps), decision.verb, decision.partition, 0, OK)
+        attempt = Attempt(len(steps), decision.verb, decision.partition, 0, OK, decision.argument)
         work = replace(work, attempts=(*work.attempts, attempt))
         decision = plan(snapshot, work, 0)
     return steps, decision

@@ -366,7 +366,7 @@ def _print_dry_run(
     with contextlib.closing(open_journal(settings)) as journal:
         work = journal.work
     _require_no_running_goal(work)
-    acts, end = forecast(snapshot, goal, work.drained)
+    acts, end = forecast(snapshot, goal, work.drained, work.failed_images)
     steps = [format_command(act.verb, act.partition, act.argument) for act in acts]
     if isinstance(end, Wait | Halt):
         after = f"after {', '.join(steps)} " if steps else ""

@@ -4,11 +4,12 @@ This module does no I/O and reads no clock.
 
 The planner relies on the observed state of the pool, so a restarted controller continues where the previous
 one stopped. Maintenance must leave at least two partitions serving (part of guarantee G5). The partitions
-enforce this minimum themselves, and the planner also follows three rules:
+enforce this minimum themselves, and the planner also follows these rules:
 
 * A partition is drained only while two *others* are serving.
 * A drained partition is resumed if fewer than two others are serving.
-* A patch drains a partition only after the others have confirmed their firmware.
+* A patch drains or switches a partition only after the others have confirmed their firmware.
+* An image that has failed on one partition is not installed on another. This is checked before every step.
 
 Every command has a retry limit and backoff. Every wait has a timeout, after which the work halts with a
 reason.
@@ -17,13 +18,13 @@ reason.
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from fabric_controller import canary
 from fabric_controller.observe import PartitionView, PoolSnapshot, State
 from fabric_controller.settings import timeout_factor
-from fabric_controller.work import OK, REFUSED, Goal, Issuer, Replacement, RollOut, Verb, Work
+from fabric_controller.work import OK, REFUSED, FailedImage, Goal, Issuer, Replacement, RollOut, Verb, Work
 
 SERVING_MIN: Final = 2
 """Minimum number of partitions that must keep serving while one is drained."""
@@ -64,6 +65,10 @@ _FAILURES: Final = {
 }
 _FAULTS: Final = frozenset({"SELF_TEST", "READ_BACK", "CHANGED", "TIMED_OUT", "UNREADABLE"})
 """The failures for which a partition quarantines itself."""
+_RUNNING_FAULTS: Final = frozenset({"READ_BACK", "UNREADABLE"})
+"""The failures that are always about the running image. The partition may still serve."""
+_START_FAULTS: Final = frozenset({"SELF_TEST", "CRASHED", "FAULTY"})
+"""The failures for which a node falls back from an image, except a timeout, which a slow machine causes."""
 
 INCARNATIONS_PER_ADMISSION: Final = 2**20
 """The size of each admitted partition's range of incarnations, which is above those it replaces."""
@@ -117,14 +122,14 @@ def plan(snapshot: PoolSnapshot, work: Work, now_ms: int) -> Decision:
         return _restore_capacity(work.goal, snapshot, work, now_ms)
     if isinstance(work.goal, Replacement):
         return _plan_replacement(work.goal, snapshot, work, now_ms)
+    if halt := _check_faults(work.goal, snapshot, work):
+        return _back_out(work.goal, snapshot, work, now_ms) or halt
     return _plan_roll_out(work.goal, snapshot, work, now_ms)
 
 
 def _plan_roll_out(goal: RollOut, snapshot: PoolSnapshot, work: Work, now_ms: int) -> Decision:
-    views = {view.index: view for view in snapshot.partitions}
-    # A partition can fail during the patch, and no other can be drained until it serves again.
-    for index in sorted(goal.partitions, key=lambda each: not _awaits_fix(views[each], goal)):
-        view = views[index]
+    for view in _in_order(goal, snapshot):
+        index = view.index
         if goal.changes_firmware and view.state_name == State.QUARANTINED:
             return _next_while_quarantined(goal, snapshot, view, work, now_ms)
         patched = goal.changes_firmware and view.serving and is_updated(view, goal)
@@ -142,13 +147,18 @@ def _plan_roll_out(goal: RollOut, snapshot: PoolSnapshot, work: Work, now_ms: in
                 # This also runs before a halt, so a partition that cannot be updated keeps serving.
                 return _attempt(Verb.RESUME, view, work, now_ms)
             if others_suffice:
-                return _next_while_drained(goal, view, work, now_ms)
+                return _next_while_drained(goal, snapshot, view, work, now_ms)
         if view.serving and (failed := _check_failure(view, goal, work, now_ms)):
             return failed
         if state is not State.DRAINED and view.serving and others_suffice:
-            return _check_faults(goal, snapshot) or _next_while_serving(goal, snapshot, view, work, now_ms)
-        return _check_faults(goal, snapshot) or _wait_for_obstacle(snapshot, view, work, now_ms)
-    return _check_faults(goal, snapshot) or Done()
+            return _next_while_serving(goal, snapshot, view, work, now_ms)
+        return _wait_for_obstacle(snapshot, view, work, now_ms)
+    return Done()
+
+
+def _in_order(goal: RollOut, snapshot: PoolSnapshot) -> list[PartitionView]:
+    # A partition can fail during the patch, and no other can be drained until it serves again.
+    return sorted(map(snapshot.view, goal.partitions), key=lambda view: not _awaits_fix(view, goal))
 
 
 def _awaits_fix(view: PartitionView, goal: RollOut) -> bool:
@@ -168,7 +178,7 @@ def firmware_fault(view: PartitionView) -> str:
     version = view.status.firmware_version
     if view.state_name == State.QUARANTINED and view.status.firmware_failure in _FAULTS:
         what = "is out of service with"
-    elif view.status.firmware_failure == "READ_BACK":
+    elif view.status.firmware_failure in _RUNNING_FAULTS:
         what = "still runs"
     else:
         return ""
@@ -189,12 +199,68 @@ def canary_rollback(snapshot: PoolSnapshot) -> RollOut | None:
     return RollOut((index,), {index: status.incarnation}, min(versions.values()), rollback=True)
 
 
-def _check_faults(goal: RollOut, snapshot: PoolSnapshot) -> Halt | None:
-    """Halt a patch if any partition reports a fault in the target version."""
-    if goal.version and not goal.rollback:
-        for view in snapshot.partitions:
-            if is_updated(view, goal) and (fault := firmware_fault(view)):
-                return Halt(fault)
+def new_failures(snapshot: PoolSnapshot, work: Work) -> list[FailedImage]:
+    """Return the failures of images that the partitions report, and that the journal lacks."""
+    goal = work.goal
+    found = []
+    for view in snapshot.partitions:
+        if view.status is None or view.status.firmware_failure is None:
+            continue
+        failure = view.status.firmware_failure
+        if failure in _RUNNING_FAULTS:
+            found.append(FailedImage(view.status.firmware_version, view.index, failure))
+        elif failure in _START_FAULTS and isinstance(goal, RollOut) and has_rolled_back(view, goal, work):
+            found.append(FailedImage(goal.version, view.index, failure))
+    return [image for image in found if image.version and image not in work.failed_images]
+
+
+def blocking_failure(goal: RollOut, snapshot: PoolSnapshot, work: Work) -> FailedImage | None:
+    """Return a failure of the target version on a partition other than the one that is patched next."""
+    pending = [view.index for view in _in_order(goal, snapshot) if not is_updated(view, goal)]
+    if not pending:
+        return None
+    for image in (*work.failed_images, *new_failures(snapshot, work)):
+        # A crash can have another cause, which a successful retry on the same partition shows.
+        is_refuted = image.failure == "CRASHED" and is_updated(snapshot.view(image.partition), goal)
+        if image.version == goal.version and image.partition != pending[0] and not is_refuted:
+            return image
+    return None
+
+
+def _check_faults(goal: RollOut, snapshot: PoolSnapshot, work: Work) -> Halt | None:
+    """Halt a patch if its version fails on any partition, or has failed there before."""
+    if not goal.version or goal.rollback:
+        return None
+    name = firmware_name(goal.version)
+    for view in snapshot.partitions:
+        if is_updated(view, goal) and (view.state_name == State.QUARANTINED or firmware_fault(view)):
+            return Halt(firmware_fault(view) or f"partition {view.index} is quarantined with {name}")
+    if image := blocking_failure(goal, snapshot, work):
+        why = _FAILURES.get(image.failure, _FAILURES["FAULTY"])
+        why = why.format(node=f"nodes/{image.partition}", firmware=name)
+        return Halt(f"{name} has failed on partition {image.partition}: {why}")
+    return None
+
+
+def _back_out(goal: RollOut, snapshot: PoolSnapshot, work: Work, now_ms: int) -> Act | Wait | None:
+    """Before a patch halts for a faulty image, deselect it on a drained partition, and resume that one."""
+    for view in map(snapshot.view, goal.partitions):
+        if view.status is None or view.state_name != State.DRAINED:
+            continue
+        steps = []
+        others = replace(
+            work, attempts=tuple(each for each in work.attempts if each.argument != goal.version)
+        )
+        is_selected = _sent(Verb.ACTIVATE, view, work) and not _has_succeeded(
+            Verb.ACTIVATE, view.index, others
+        )
+        if is_selected and not is_updated(view, goal):  # any restart would start the image
+            steps.append(_attempt(Verb.ACTIVATE, view, others, now_ms, view.status.firmware_version))
+        if view.index not in work.drained:
+            steps.append(_attempt(Verb.RESUME, view, work, now_ms))
+        for step in steps:
+            if isinstance(step, Act | Wait):
+                return step
     return None
 
 
@@ -208,7 +274,7 @@ def _next_while_quarantined(
     if has_unreadable_record(view) and not goal.rollback:
         # Repeat even a successful activation: one from before the quarantine did not restart the partition.
         verb = Verb.ACTIVATE if _has_succeeded(Verb.STAGE, view.index, work) else Verb.STAGE
-        return _check_faults(goal, snapshot) or _attempt(verb, view, work, now_ms, goal.version)
+        return _attempt(verb, view, work, now_ms, goal.version)
     is_canary = canary.find(snapshot.firmware_versions) == view.index
     if not is_canary and not (view.status and view.status.firmware_failure):
         return _wait_for_obstacle(snapshot, view, work, now_ms)
@@ -255,10 +321,18 @@ def _next_while_serving(
         if not _has_succeeded(Verb.STAGE, view.index, work):
             # Stage before draining, so that rejected firmware causes no loss of capacity.
             return _attempt(Verb.STAGE, view, work, now_ms, goal.version)
-        for other in snapshot.partitions:
-            if other is not view and not _is_confirmed(other, goal, work, now_ms):
-                return _wait_for_confirmation(other, work, now_ms)
+        if waiting := _wait_for_others(goal, snapshot, view, work, now_ms):
+            return waiting
     return _attempt(Verb.DRAIN, view, work, now_ms)
+
+
+def _wait_for_others(
+    goal: RollOut, snapshot: PoolSnapshot, view: PartitionView, work: Work, now_ms: int
+) -> Decision | None:
+    for other in snapshot.partitions:
+        if other is not view and not _is_confirmed(other, goal, work, now_ms):
+            return _wait_for_confirmation(other, work, now_ms)
+    return None
 
 
 def _is_confirmed(view: PartitionView, goal: RollOut, work: Work, now_ms: int) -> bool:
@@ -279,9 +353,13 @@ def _wait_for_confirmation(view: PartitionView, work: Work, now_ms: int) -> Deci
     return _wait(f"partition {view.index} has not confirmed its firmware", work, now_ms, waits)
 
 
-def _next_while_drained(goal: RollOut, view: PartitionView, work: Work, now_ms: int) -> Decision:
+def _next_while_drained(
+    goal: RollOut, snapshot: PoolSnapshot, view: PartitionView, work: Work, now_ms: int
+) -> Decision:
     """Decide the next step for a partition that has been drained but not yet patched or restarted."""
     if goal.changes_firmware:
+        if waiting := _wait_for_others(goal, snapshot, view, work, now_ms):
+            return waiting
         for verb in (Verb.STAGE, Verb.ACTIVATE):
             if not _has_succeeded(verb, view.index, work):
                 return _attempt(verb, view, work, now_ms, goal.version)
@@ -366,10 +444,10 @@ def has_rolled_back(view: PartitionView, goal: RollOut, work: Work) -> bool:
 def _restart_was_requested(view: PartitionView, work: Work) -> bool:
     if isinstance(work.goal, RollOut) and work.goal.rollback:
         return _has_succeeded(Verb.ACTIVATE, view.index, work)
-    # A quarantined partition restarts without the command. Unlike other failures, READ_BACK outlasts an
+    # A quarantined partition restarts without the command. A fault of the running image outlasts an
     # activation, so it is no sign of a restart.
     failure = view.status.firmware_failure if view.status else None
-    if failure not in {None, "READ_BACK"} and _has_succeeded(Verb.ACTIVATE, view.index, work):
+    if failure not in {None, *_RUNNING_FAULTS} and _has_succeeded(Verb.ACTIVATE, view.index, work):
         return True
     return _sent(Verb.RESTART, view, work)
 

@@ -16,6 +16,7 @@ from fabric_controller.planner import (
     Act,
     Halt,
     Wait,
+    blocking_failure,
     canary_rollback,
     capacity_blocker,
     firmware_fault,
@@ -255,6 +256,11 @@ def halt_hints(snapshot: PoolSnapshot, work: Work) -> list[str]:
     lines = list(recovery_hints(snapshot, work, current if own else None))
     if isinstance(work.goal, RollOut) and work.goal.version and not work.goal.rollback:
         lines.append(mixed_firmware(snapshot))
+        if image := blocking_failure(work.goal, snapshot, work):
+            if image.failure == "CRASHED":
+                retry = f"mhsm-fabric patch {image.version} --partition {image.partition}"
+                lines += ["if the crash had another cause, try that partition again", retry]
+            return [*filter(None, lines), *canary.PATCH.steps, "mhsm-fabric halt --abandon"]
         status = snapshot.view(current).status
         if status and status.firmware_failure in _REMEDIES:
             return [*filter(None, lines), *_REMEDIES[status.firmware_failure], "mhsm-fabric halt --abandon"]

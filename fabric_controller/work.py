@@ -8,7 +8,7 @@ the commands already sent for it, and the partitions that an operator drained.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, replace
 from enum import StrEnum
 from typing import Any, Final
 
@@ -33,6 +33,8 @@ INCARNATION_MAX: Final = 2**32 - 1
 FIRMWARE_VERSION_MAX: Final = 1_000_000
 
 TEXT_LENGTH_MAX: Final = 4096
+
+_FAILED_IMAGES_MAX: Final = 32
 
 REFUSED = "PERMISSION_DENIED"
 """Result code when a partition rejects firmware. The command is not retried."""
@@ -96,6 +98,16 @@ class Attempt:
     partition: int
     time_ms: int
     code: str | None = None
+    argument: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class FailedImage:
+    """A firmware version that has failed on a partition. ``failure`` names a FirmwareFailure."""
+
+    version: int
+    partition: int
+    failure: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,6 +129,8 @@ class Work:
     """The drain command that an operator sent, for as long as its result is unknown."""
     begun: tuple[Replacement, ...] = ()
     """Replacements that were requested but not seen to complete, including abandoned ones."""
+    failed_images: tuple[FailedImage, ...] = ()
+    """The latest failures. A partition stops reporting one when it restarts or is rolled back."""
 
     @property
     def running(self) -> bool:
@@ -144,6 +158,10 @@ def goal_entry(goal: Goal) -> dict[str, Any]:
         # Not a new kind of goal, because an older controller reads the journal during a rolling upgrade.
         **({"rollback": True} if goal.rollback else {}),
     }
+
+
+def failure_entry(image: FailedImage) -> dict[str, Any]:
+    return {"kind": "failure", **asdict(image)}
 
 
 def _integer(value: Any, maximum: int) -> int:
@@ -177,6 +195,11 @@ def _replacement(entry: Entry, pool: Collection[int]) -> Replacement:
     return Replacement(partition, _integer(entry["incarnation"], INCARNATION_MAX))
 
 
+def _failed_image(entry: Entry, pool: Collection[int]) -> FailedImage:
+    version = _integer(entry["version"], FIRMWARE_VERSION_MAX)
+    return FailedImage(version, _partition(entry["partition"], pool), _text(entry["failure"]))
+
+
 def _goal(entry: Entry, pool: Collection[int]) -> Goal:
     if entry["goal"] == "replace":
         return _replacement(entry, pool)
@@ -201,7 +224,8 @@ def fold(work: Work, entry: Entry, pool: Collection[int]) -> Work:
     * ``halt`` (by, reason) and ``continue``: work on the goal was paused or resumed.
     * ``done``: the goal was reached.
     * ``abandon`` (by): an operator cancelled the goal.
-    * ``checkpoint`` (counter, drained, begun): a summary that replaces all earlier entries.
+    * ``failure`` (version, partition, failure): the controller saw a firmware image fail.
+    * ``checkpoint`` (counter, drained, begun, failed_images): a summary that replaces all earlier entries.
 
     ``pool`` holds the indexes of the pool's partitions.
 
@@ -229,11 +253,15 @@ def fold(work: Work, entry: Entry, pool: Collection[int]) -> Work:
                 return replace(_without_goal(work), begun=begun)
             case "abandon":
                 return _without_goal(work)
+            case "failure":
+                images = (*work.failed_images, _failed_image(entry, pool))
+                return replace(work, failed_images=images[-_FAILED_IMAGES_MAX:])
             case "checkpoint":
                 return Work(
                     counter=_integer(entry["counter"], COUNTER_MAX),
                     drained=frozenset(_partitions(entry["drained"], pool)),
                     begun=tuple(_replacement(each, pool) for each in entry["begun"]),
+                    failed_images=tuple(_failed_image(each, pool) for each in entry.get("failed_images", ())),
                 )
     except (KeyError, TypeError, ValueError):
         pass
@@ -257,6 +285,8 @@ def _command(work: Work, entry: Entry, pool: Collection[int]) -> Work:
         _partition(entry["partition"], pool),
         entry["time_ms"],
     )
+    if "argument" in entry:
+        attempt = replace(attempt, argument=_integer(entry["argument"], FIRMWARE_VERSION_MAX))
     work = replace(work, counter=attempt.counter)
     if Issuer(entry["by"]) is Issuer.CONTROLLER:
         goal = work.goal
@@ -302,4 +332,5 @@ def checkpoint_entry(work: Work) -> dict[str, Any]:
         "counter": work.counter,
         "drained": sorted(work.drained),
         "begun": begun,
+        "failed_images": list(map(asdict, work.failed_images)),
     }

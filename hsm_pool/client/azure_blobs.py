@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, Final, NamedTuple
 
-from hsm_pool.client.backups import MANIFEST, STARTED
+from hsm_pool.client.backups import MANIFEST, STARTED, UNREADABLE
 from hsm_pool.client.locations import was_written
 from hsm_pool.errors import InvalidField, KeyExists
 
@@ -86,10 +86,10 @@ class BlobFolder:
     def names(self) -> set[str]:
         """Return the names of the blobs that are known to exist, without listing the container.
 
-        The result includes the blobs that this instance wrote. It also includes two blobs with fixed names,
-        if they exist: the backup's manifest, and the marker that is written when a backup starts.
+        The result includes the blobs that this instance wrote. It also includes the blobs with fixed names,
+        if they exist: the backup's manifest, the marker of its start, and its list of unreadable versions.
         """
-        return self._written | {name for name in (MANIFEST, STARTED) if self._exists(name)}
+        return self._written | {name for name in (MANIFEST, STARTED, UNREADABLE) if self._exists(name)}
 
     def read(self, name: str, bytes_max: int) -> bytes:
         """Return a blob's content, or raise InvalidField if it is missing or larger than ``bytes_max``."""

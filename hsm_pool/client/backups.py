@@ -17,7 +17,15 @@ from hsm_pool.client.locations import Location, local_path, open_location
 from hsm_pool.client.messages import request_id_or_new
 from hsm_pool.client.outages import UNAVAILABLE_PARTITION
 from hsm_pool.client.pool import Pool
-from hsm_pool.errors import BackupRefused, InvalidField, KeyExists, LimitExceeded, MHSMError, RestoreState
+from hsm_pool.errors import (
+    BackupRefused,
+    InvalidField,
+    KeyExists,
+    LimitExceeded,
+    MHSMError,
+    RestoreState,
+    VersionUnreadable,
+)
 from hsm_pool.limits import BACKUP_MANIFEST_BYTES_MAX, BACKUP_PART_BYTES_MAX, PARTITIONS
 from mhsm.backup.v1 import backup_pb2
 from mhsm.keys.v1 import keys_pb2
@@ -323,6 +331,15 @@ def await_end(pool: Pool, state: backup_pb2.Restore, progress: Progress) -> back
             )
         state, total = restore, max(total, restore.records_left)
     return state
+
+
+def restore_warning(location: Location, key: keys_pb2.Key | None = None) -> str:
+    """Return a warning if a backup has placeholders, or "". It names the restored ``key`` if that is one."""
+    if key and VersionUnreadable.tag in key.tags and not key.attributes.created.seconds:
+        return f"the backup lacks the material of {key.name}, which cannot be used: restore an earlier backup"
+    if UNREADABLE not in location.names():
+        return ""
+    return f"the backup lacks the material of the versions in its {UNREADABLE}"
 
 
 def restore_key(

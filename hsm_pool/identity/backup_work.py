@@ -113,18 +113,23 @@ class BackupWork:
                 case "check_restore":
                     pool.call(backup_calls.check_restore(backups.manifest_of(location)))
                 case "restore":
-                    self._restore(pool, location, progress)
+                    return self._restore(pool, location, progress)
                 case "restore_key":
                     return _restore_key(pool, location, f"keys/{request['key']}", progress)
         return ""
 
-    def _restore(self, pool: Pool, location: BlobFolder, progress: backups.Progress) -> None:
-        """Download first: a pool that is being restored cannot serve a storage account's roles or key."""
+    def _restore(self, pool: Pool, location: BlobFolder, progress: backups.Progress) -> str:
+        """Restore a full backup, and return any warning.
+
+        Download first: a pool that is being restored cannot serve a storage account's roles or key.
+        """
         self._downloads.mkdir(exist_ok=True)
         with TemporaryDirectory(dir=self._downloads) as directory:
             copy = open_location(directory)
             backups.download(pool, location, copy, progress)
+            warning = backups.restore_warning(location)
             backups.restore(pool, copy, progress)
+        return warning
 
     def _new_folder(self, request: Mapping[str, Any]) -> str:
         name, host = self._hsm_name or self._connection.pool_id, request.get("host", "").lower()
@@ -173,19 +178,20 @@ class _ManagedIdentity:
 
 
 def _restore_key(pool: Pool, location: BlobFolder, name: str, progress: backups.Progress) -> str:
-    """Return Azure's text for a selective restore, or "" if the partition's firmware does not count."""
+    """Return Azure's text for a selective restore, if the firmware counts versions, and any warning."""
     try:
         restored = backups.search_and_restore(pool, location, name, progress, accept_existing=True)
     except InvalidField as error:
         if error.metadata.get("field") == "name":
             raise JobFailed(KEY_NOT_RESTORED, error.message) from None
         raise
-    if not (restored.restored_versions or restored.existing_versions):
-        return ""
-    return (
-        f"Number of successful key versions restored: {restored.restored_versions}, "
-        f"Number of key versions could not overwrite: {restored.existing_versions}"
-    )
+    counts = ""
+    if restored.restored_versions or restored.existing_versions:
+        counts = (
+            f"Number of successful key versions restored: {restored.restored_versions}, "
+            f"Number of key versions could not overwrite: {restored.existing_versions}"
+        )
+    return "; ".join(filter(None, (counts, backups.restore_warning(location, restored.key))))
 
 
 def _token_connection(pool_id: str, token_endpoints: Sequence[str], ca_file: str) -> Connection:

@@ -32,7 +32,7 @@ def respond(secret, stored, now_ms, method, argument):
 
 
 if __name__ == "__main__":
-    assert not hasattr(exchange, "history"), "this must be the released program"
+    assert not hasattr(exchange, "written_versions"), "this must be the released program"
     while sys.stdin.buffer.peek():
         pickle.dump(respond(*pickle.load(sys.stdin.buffer)), sys.stdout.buffer)  # noqa: S301
         sys.stdout.buffer.flush()

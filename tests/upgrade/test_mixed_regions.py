@@ -21,14 +21,14 @@ from hsm_pool.partition.core.model import REGION
 from hsm_pool.partition.store import codec
 from tests.unit.partition.core.regions.pair import Region, chances
 from tests.unit.partition.core.regions.schedules import run_schedule
-from tests.upgrade.released import WITH_REGIONS
+from tests.upgrade.released import VERSION_1_4, WITH_REGIONS
 
 pytestmark = [pytest.mark.slow, pytest.mark.longer_with_soak]
 
 
-@pytest.fixture(scope="module")
-def released_partition(program_of):
-    environment = os.environ | program_of(WITH_REGIONS, compiled=False).environment
+@pytest.fixture(scope="module", params=[WITH_REGIONS, VERSION_1_4], ids=["1.2", "1.4"])
+def released_partition(program_of, request):
+    environment = os.environ | program_of(request.param, compiled=False).environment
     command = [sys.executable, Path(__file__).with_name("region_partition.py")]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment) as process:
         yield process

@@ -31,6 +31,7 @@ from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError, RestoreState
 from hsm_pool.tools.interruption import interruptible
 from mhsm.backup.v1 import backup_pb2
+from mhsm.keys.v1 import keys_pb2
 
 _output_option = click.option(
     "--output",
@@ -115,11 +116,11 @@ def check(location: str, common: CommonOptions) -> None:
     )
 
 
-def _warn_if_unreadable(source: Location) -> bool:
-    found = backups.UNREADABLE in source.names()
-    if found:
-        echo(f"warning: the backup lacks the material of the versions in its {backups.UNREADABLE}", err=True)
-    return found
+def _warn_if_unreadable(source: Location, key: keys_pb2.Key | None = None) -> bool:
+    warning = backups.restore_warning(source, key)
+    if warning:
+        echo(f"warning: {warning}", err=True)
+    return bool(warning)
 
 
 @backup_group.command("restore")
@@ -198,7 +199,9 @@ def _fail_if_restoring(pool: Pool, location: str) -> None:
 def restore_key(name: str, location: str, request_id: str, common: CommonOptions) -> None:
     """Restore one key from a full backup. The key must not exist in the pool."""
     with common.connect() as pool, progress_bars(as_json=common.as_json) as progress:
-        restored = backups.restore_key(pool, backups.locate(location), resource(name), progress, request_id)
+        source = backups.locate(location)
+        restored = backups.restore_key(pool, source, resource(name), progress, request_id)
+    _warn_if_unreadable(source, restored)
     common.report(
         {"name": restored.name},
         text=f"restored {restored.name}",

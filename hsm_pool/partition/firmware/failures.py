@@ -45,12 +45,14 @@ def describe(fault: Failure, version: int, index: int, *, is_withdrawn: bool) ->
             problem = "could not read back a write, and the write was rejected"
             if is_canary:
                 remedy += f", or {canary.PATCH.clause}"
-            elif version:
-                remedy += "; a canary can also be rolled back once both other partitions serve"
+        case Failure.UNREADABLE:
+            problem = "cannot read a stored version that another partition can"
         case Failure.CHANGED:
             problem = "has changed since the pool started"
         case Failure.TIMED_OUT:
             problem = "did not finish its self-test in time"
         case _:
             problem = f"failed its self-test (see nodes/{index}/firmware/self-test.txt)"
+    if version and not is_withdrawn:
+        remedy += "; a canary can also be rolled back once both other partitions serve"
     return f"firmware: {name} {problem}; {remedy}"

@@ -16,13 +16,14 @@ import structlog
 
 from hsm_pool.common.settings import PartitionSettings
 from hsm_pool.errors import FirmwareUnavailable
-from hsm_pool.partition.deadline import boot_time
+from hsm_pool.partition.deadline import Deadline, boot_time
 from hsm_pool.partition.firmware import canary, failures, locations
 from hsm_pool.partition.firmware.failures import Failure
 from hsm_pool.partition.firmware.running import running
 from hsm_pool.partition.firmware.slots import INSTALLED
 from hsm_pool.partition.firmware.verdicts import Verdicts
-from hsm_pool.partition.runtime import peer_client
+from hsm_pool.partition.runtime import peer_client, peer_reads
+from hsm_pool.partition.store.replica import Replica
 
 _log = structlog.get_logger()
 _RETRY_SECONDS = 5.0
@@ -36,6 +37,7 @@ class FirmwareFaults:
         self._quarantine = quarantine
         self._lock = threading.Lock()
         self._decide_at = math.inf
+        self._compare_at = 0.0
         self._is_withdrawn = False
         self.fault: Failure | None = None
 
@@ -55,7 +57,7 @@ class FirmwareFaults:
     def note_faulty_write(self, reason: str) -> None:
         """Record a failed read-back. Only the first call waits for the peers."""
         with self._lock:
-            if self.fault:
+            if self.fault not in {None, Failure.UNREADABLE}:
                 return
             self.fault = Failure.READ_BACK
             self._decide_at = 0.0
@@ -77,6 +79,24 @@ class FirmwareFaults:
             directory = Path(locations.settings_of(self._settings).directory)
             Verdicts(directory).record(running().measurement, Failure.READ_BACK)
             self.withdraw(Failure.READ_BACK)
+
+    def compare_reads(self, replica: Replica, *, is_confirmed: bool) -> None:
+        """Report a fault, which halts a patch, if a peer can read a version that this image cannot.
+
+        One thread must call this periodically. The partition keeps serving its other objects.
+        """
+        if self.fault or running().version == INSTALLED or boot_time() < self._compare_at:
+            return
+        if not is_confirmed:
+            replica.unreadable.count()  # searches some more objects
+        snapshot = replica.snapshot
+        names = peer_reads.failed_reads(snapshot, replica.unreadable.names()[-peer_reads.VERSIONS_MAX :])
+        if not names:
+            return
+        self._compare_at = boot_time() + _RETRY_SECONDS
+        if peer_reads.peer_can_read(self._settings, snapshot, names, Deadline.after(_RETRY_SECONDS)):
+            with self._lock:
+                self.fault = self.fault or Failure.UNREADABLE
 
     def is_suspect(self) -> bool:
         """Return whether the running code may have caused a quarantine, or raise FirmwareUnavailable."""

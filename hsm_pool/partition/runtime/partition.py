@@ -262,6 +262,8 @@ class Partition:
             if self.settings.index in pool.drained:
                 self.firmware.note_waiting()
             return None
+        if serving := self.holding_keys():
+            self.faults.compare_reads(serving.replica, is_confirmed=self.firmware.confirmed)
         self.firmware.note_serving()
         try:
             return self.firmware.report(pool)

@@ -5,7 +5,14 @@ from __future__ import annotations
 import threading
 
 from hsm_pool.partition.core.cluster import restore
-from hsm_pool.partition.core.model import ObjectRecord, ObjectVersion, SealedMaterial, object_name
+from hsm_pool.partition.core.model import (
+    ObjectRecord,
+    ObjectVersion,
+    RecordName,
+    SealedMaterial,
+    object_name,
+    version_name,
+)
 from hsm_pool.partition.core.objects import unreadable
 from hsm_pool.partition.core.objects.ids import ObjectId
 from hsm_pool.partition.core.state import State
@@ -47,6 +54,11 @@ class UnreadableVersions:
                 == material
             }
             return len(self._found)
+
+    def names(self) -> list[RecordName]:
+        """Return the versions that have been found so far, oldest finding first."""
+        with self._lock:
+            return [version_name(*found) for found in self._found]
 
     def _add(self, version: ObjectVersion) -> None:
         self._found[version.object_id, version.version_id] = version.sealed_material

@@ -133,6 +133,8 @@ def test_a_backup_names_the_version_and_restores_everything_else(
     assert "unreadable.txt" in mhsm("backup", "check", "--from", str(tmp_path / "backup"), *at).stderr
     assert count(hsm) == 1
     administrator.reset()
+    restored = mhsm("backup", "restore-key", "damaged", "--from", str(tmp_path / "backup"), *at)
+    assert f"warning: the backup lacks the material of {versions[1]}" in restored.stderr
     backups.restore(administrator, open_location(str(tmp_path / "backup")), lambda *_: None)
     assert_only_the_latest_version_fails(client, versions)
     with pytest.raises(VersionUnreadable):

@@ -87,3 +87,12 @@ def test_slow_reads_are_told_from_ceremony_steps() -> None:
     reads = (calls.get_ceremony(), audit_calls.get_checkpoint(), backup_calls.read_backup_part("b", 0))
     steps = (calls.init_recovery(), calls.submit_share(b"", b""), backup_calls.start_backup("b"))
     assert [call.is_read_only for call in (*reads, *steps)] == [True] * 3 + [False] * 3
+
+
+@pytest.mark.parametrize("last", [errors.VersionUnreadable("unreadable"), PoolUnreachable("down")])
+def test_an_unreadable_version_is_requested_once_from_each_partition(last):
+    attempts = Attempts(deadline=10.0, mutation=False)
+    for index in range(2):
+        assert attempts.backoff(errors.VersionUnreadable("unreadable"), index, 3, 0.0) == 0.0
+    with pytest.raises(errors.VersionUnreadable):
+        attempts.backoff(last, 2, 3, 0.0)

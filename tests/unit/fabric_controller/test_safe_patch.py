@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from dataclasses import replace
 
 import pytest
@@ -16,10 +17,22 @@ from fabric_controller.planner import (
     Halt,
     Wait,
     canary_rollback,
+    new_failures,
     plan,
 )
 from fabric_controller.report import suggestions
-from fabric_controller.work import OK, REFUSED, Attempt, RollOut, Verb, Work, goal_entry
+from fabric_controller.work import (
+    OK,
+    REFUSED,
+    Attempt,
+    FailedImage,
+    RollOut,
+    Verb,
+    Work,
+    checkpoint_entry,
+    failure_entry,
+    goal_entry,
+)
 from hsm_pool.partition.firmware import failures
 from mhsm.enclave.v1 import enclave_pb2
 from tests.unit.fabric_controller.replay import replay
@@ -165,3 +178,66 @@ def test_an_image_that_cannot_read_the_record_either_is_not_spread():
     assert plan(snapshot, Work(goal=PATCH), 0) == Halt(
         "partition 0 is out of service with version 7: the firmware cannot read a stored record"
     )
+
+
+DRAINED = replace(OLD, state=State.DRAINED, fresh=False)
+STEPS = ((Verb.STAGE, 7), (Verb.DRAIN, None), (Verb.ACTIVATE, 7))
+
+
+def patching(index, steps, **fields):
+    attempts = tuple(Attempt(1, verb, index, 0, OK, argument) for verb, argument in steps)
+    return Work(goal=PATCH, attempts=attempts, **fields)
+
+
+@pytest.mark.parametrize(
+    "failed",
+    [
+        FAULTY,
+        WITHDRAWN,
+        replace(NEW, firmware_failure="UNREADABLE"),
+        replace(WITHDRAWN, firmware_failure=None),
+    ],
+)
+@pytest.mark.parametrize("target", [OLD, DRAINED, STOPPED, replace(STOPPED, firmware_failure="SELF_TEST")])
+def test_a_failed_image_is_installed_in_no_state_and_at_no_step(failed, target):
+    for order, done, by_operator in itertools.product(
+        itertools.permutations(range(3)), range(4), (False, True)
+    ):
+        statuses = dict(zip(order, (target, failed, OLD), strict=True))
+        index = order[0]
+        work = patching(index, STEPS[:done], drained=frozenset([index] if by_operator else []))
+        decision = plan(pool(*map(statuses.get, range(3))), work, 0)
+        assert isinstance(decision, Halt) or decision in {
+            Act(Verb.RESUME, index),
+            Act(Verb.ACTIVATE, index, 0),
+        }
+
+
+def test_a_selected_image_is_deselected_before_the_partition_serves_again():
+    snapshot = pool(FAULTY, DRAINED, OLD)
+    assert plan(snapshot, patching(1, STEPS), 0) == Act(Verb.ACTIVATE, 1, 0)
+    assert plan(snapshot, patching(1, [*STEPS, (Verb.ACTIVATE, 0)]), 0) == Act(Verb.RESUME, 1)
+
+
+def test_a_drained_partition_also_waits_for_the_canarys_confirmation():
+    assert isinstance(plan(pool(DRAINED, OLD, UNCONFIRMED), patching(0, STEPS[:1]), 0), Wait)
+
+
+def test_a_failure_outlasts_a_rollback_and_a_rotation_of_the_journal():
+    (image,) = new_failures(pool(OLD, OLD, WITHDRAWN), Work())
+    work = replay([failure_entry(image) | {"time_ms": 0}], range(3))
+    assert new_failures(pool(OLD, OLD, WITHDRAWN), work) == []
+    work = replay([entry | {"time_ms": 0} for entry in (checkpoint_entry(work), goal_entry(PATCH))], range(3))
+    snapshot = pool(OLD, OLD, OLD)
+    assert plan(snapshot, work, 0).reason.startswith("version 7 has failed on partition 2")
+    assert "mhsm firmware release" in suggestions(snapshot, replace(work, halted="x"))
+    assert forecast(snapshot, replace(PATCH, version=8), frozenset(), work.failed_images)[1] == Done()
+
+
+def test_a_crashed_image_spreads_only_after_it_works_where_it_crashed():
+    snapshot = pool(OLD, OLD, replace(OLD, incarnation=5, firmware_failure="CRASHED"))
+    failed = tuple(new_failures(snapshot, patching(2, STEPS)))
+    assert failed == (FailedImage(7, 2, "CRASHED"),)
+    assert forecast(pool(OLD, OLD, OLD), PATCH, frozenset(), failed)[0] == ()
+    assert forecast(pool(OLD, OLD, OLD), replace(PATCH, partitions=(2,)), frozenset(), failed)[1] == Done()
+    assert forecast(pool(OLD, OLD, NEW), PATCH, frozenset(), failed)[1] == Done()

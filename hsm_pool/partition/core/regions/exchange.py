@@ -269,7 +269,8 @@ def _apply_changes(changed: Overlay, region: RegionRecord, message: RegionMessag
         merged = merge(record.writes, _with_order(change.writes, current, record.writes))
         region = replace(region, received=change.number)
         region, record = journal.with_corrections(region, replace(record, writes=merged))
-        fields = {**current, **resolve(record.writes)}
+        merged = record.writes
+        fields = {**current, **resolve(merged)}
         changed.put(items.write(changed, change.item, fields, versions))
         changed.put(journal.store(changed, region, record))
         if _is_full(changed):

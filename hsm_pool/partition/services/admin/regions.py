@@ -11,6 +11,7 @@ from hsm_pool.errors import InvalidField, PermissionDenied, RegionState
 from hsm_pool.partition.ceremony import epochs
 from hsm_pool.partition.core.commands import RegionMessage, SetRegionLag
 from hsm_pool.partition.core.model import REFILL, RecordName, RegionRecord, name_of
+from hsm_pool.partition.core.objects.ids import ObjectId
 from hsm_pool.partition.core.regions import exchange, journal
 from hsm_pool.partition.core.state import State
 from hsm_pool.partition.deadline import boot_time
@@ -123,6 +124,8 @@ class Regions:
                 outside the boundary, so the message names no key.
         """
         failed = peer_reads.failed_reads(snapshot, names)
+        for name in failed:
+            self._partition.serving().replica.unreadable.add(ObjectId.parse(name[1]), name[2])
         if peer_reads.peer_can_read(self._partition.settings, snapshot, failed, call.deadline) is not False:
             raise RegionState(
                 "this partition cannot read a key version, and another one may: roll back or fix any recent "

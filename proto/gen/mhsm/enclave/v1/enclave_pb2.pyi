@@ -105,7 +105,9 @@ class _FirmwareFailureEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Firmw
     FIRMWARE_FAILURE_TIMED_OUT: _FirmwareFailure.ValueType  # 12
     """The self-test or the start exceeded its time limit. The code may be correct."""
     FIRMWARE_FAILURE_UNREADABLE: _FirmwareFailure.ValueType  # 13
-    """The running code cannot decode an authentic record. The partition is quarantined, and accepts a newer image."""
+    """The running code cannot decode an authentic record. The partition is quarantined, and accepts a newer image.
+    If the record is an object's version that a peer can read, the partition keeps serving.
+    """
 
 class FirmwareFailure(_FirmwareFailure, metaclass=_FirmwareFailureEnumTypeWrapper):
     """Why a partition rejected or rolled back a firmware version."""
@@ -137,7 +139,9 @@ FIRMWARE_FAILURE_CHANGED: FirmwareFailure.ValueType  # 11
 FIRMWARE_FAILURE_TIMED_OUT: FirmwareFailure.ValueType  # 12
 """The self-test or the start exceeded its time limit. The code may be correct."""
 FIRMWARE_FAILURE_UNREADABLE: FirmwareFailure.ValueType  # 13
-"""The running code cannot decode an authentic record. The partition is quarantined, and accepts a newer image."""
+"""The running code cannot decode an authentic record. The partition is quarantined, and accepts a newer image.
+If the record is an object's version that a peer can read, the partition keeps serving.
+"""
 Global___FirmwareFailure: _TypeAlias = FirmwareFailure  # noqa: Y015
 
 @_typing.final
