@@ -13,6 +13,7 @@ import os
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
+from datetime import UTC, datetime
 from io import BytesIO, FileIO
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
@@ -96,6 +97,15 @@ class _Client(Updater):
     def _persist_file(self, filename: str, data: bytes) -> None:
         write_atomically(Path(filename), data)
 
+    def refresh_ignoring_expiry(self) -> None:
+        """Like ``refresh``, but only the root must be unexpired. An older root may list revoked keys."""
+        self._load_root()
+        if self._trusted_set.root.is_expired():  # checked first, because a refresh caches what it verifies
+            raise ExpiredMetadataError("the root metadata has expired")
+        # python-tuf has no option for this. Its checks of signatures and versions are unaffected.
+        self._trusted_set.reference_time = datetime.min.replace(tzinfo=UTC)
+        self.refresh()
+
 
 class FirmwareSource:
     """A partition's client for a firmware repository, whose TUF ``root`` metadata is pinned.
@@ -117,15 +127,17 @@ class FirmwareSource:
         with _translate_errors():
             self._updater().get_targetinfo(target_path(1))  # any target name loads the targets metadata
 
-    def fetch(self, version: int) -> tuple[Published, bytes]:
+    def fetch(self, version: int, *, allow_expired: bool = False) -> tuple[Published, bytes]:
         """Download an image and verify it against fresh metadata.
+
+        With ``allow_expired``, only the root metadata must be unexpired.
 
         Raises:
             FirmwareRefused: The version does not exist, or the image or its metadata does not verify.
         """
         name = target_path(version)
         with _translate_errors():
-            updater = self._updater()
+            updater = self._updater(allow_expired=allow_expired)
             target = updater.get_targetinfo(name)
             if target is None:
                 raise Failure.NOT_PUBLISHED.error(f"the firmware repository has no version {version}")
@@ -160,7 +172,7 @@ class FirmwareSource:
             ) from None
         return images_of(targets)
 
-    def _updater(self) -> Updater:
+    def _updater(self, *, allow_expired: bool = False) -> Updater:
         """Return a TUF updater that has just refreshed the repository's metadata."""
         self._state.mkdir(mode=0o700, parents=True, exist_ok=True)
         # python-tuf counts rotations from the pinned root, including those that it has cached.
@@ -182,5 +194,8 @@ class FirmwareSource:
             config=config,
             bootstrap=self._root,
         )
-        updater.refresh()
+        if allow_expired:
+            updater.refresh_ignoring_expiry()
+        else:
+            updater.refresh()
         return updater

@@ -142,7 +142,7 @@ class PartitionFirmware:
             raise
         self.failure = Failure.UNSPECIFIED
 
-    def stage(self, version: int, floor: int) -> None:
+    def stage(self, version: int, floor: int, *, allow_expired: bool = False) -> None:
         """Download an image from the repository, verify it and store it on this node. Idempotent.
 
         Raises:
@@ -157,7 +157,9 @@ class PartitionFirmware:
             return  # a return must also work if the repository has expired or is unreachable
         try:
             published, content = self._reads.run(
-                lambda: source.fetch(version), _FETCH_SECONDS, _PREVIOUS_READ_SECONDS
+                lambda: source.fetch(version, allow_expired=allow_expired),
+                _FETCH_SECONDS,
+                _PREVIOUS_READ_SECONDS,
             )
         except FirmwareUnavailable as error:  # the controller gets no reason (G5)
             _log.warning("firmware not staged", version=version, reason=error.message)
@@ -258,7 +260,7 @@ class PartitionFirmware:
         try:
             if version == self._slots.active().failed:
                 return False
-            self.stage(version, self._floor)
+            self._stage_for_peers(version)
             self.activate(version)
         except (FirmwareRefused, FirmwareUnavailable) as rejection:
             _log.warning("firmware of a peer", version=version, reason=rejection.message)
@@ -271,6 +273,21 @@ class PartitionFirmware:
         )
         os.kill(os.getpid(), signal.SIGTERM)
         return True
+
+    def _stage_for_peers(self, version: int) -> None:
+        """Stage an image, from expired metadata only if both peers run it.
+
+        Expiry keeps a repository from holding back newer firmware. This image already has the pool's keys,
+        and a published version never changes.
+        """
+        try:
+            self.stage(version, self._floor)
+        except FirmwareRefused as error:
+            if Failure.of(error) is not Failure.EXPIRED or peer_client.firmware_versions(self._settings) != {
+                version
+            }:
+                raise
+            self.stage(version, self._floor, allow_expired=True)
 
     def close(self) -> None:
         """Wait briefly for any repository read in progress."""

@@ -10,6 +10,7 @@ import signal
 import threading
 from collections.abc import Iterator
 from dataclasses import replace
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -30,6 +31,7 @@ from hsm_pool.partition.firmware.slots import STARTS_MAX, Slots
 from hsm_pool.partition.firmware.update import FirmwareSource
 from hsm_pool.partition.runtime import firmware
 from hsm_pool.partition.runtime.firmware import SERVED_SECONDS, PartitionFirmware
+from hsm_pool.tools import firmware_repository
 from tests.support.attested import Node, TestPool
 from tests.unit.node.provisioning.sample_settings import PARTITION
 from tests.unit.partition.firmware.publisher import Publisher
@@ -289,6 +291,34 @@ def test_rejected_partition_switches_to_the_pools_firmware(
     assert (slots.active().version, slots.active().failed, len(signals)) == (0, 4, 1), "it was given up"
     of_partition.follow(5)
     assert (slots.active().version, len(signals)) == (5, 2)
+
+
+@pytest.mark.parametrize("days", [8, 366])
+@pytest.mark.parametrize("versions", [(4, 4), (4, 5), (3, 4)], ids=str)
+@pytest.mark.parametrize("obstacle", [None, "image", "signature", "floor"])
+def test_expired_metadata_supplies_only_the_image_that_both_peers_run(
+    request, pool, peers, monkeypatch, days, versions, obstacle
+):
+    """G5: every other check applies, including the expiry of the root, and the controller gains nothing."""
+    monkeypatch.setattr(firmware_repository, "_now", lambda: datetime.now(UTC) - timedelta(days=days))
+    monkeypatch.setattr(firmware.os, "kill", lambda *_: None)
+    published = request.getfixturevalue("published")
+    repository = Path(published.firmware.repository)
+    peers[:] = versions
+    runs(monkeypatch, 0, 3)
+    replacement = PartitionFirmware(published, pool.anchors)
+    if obstacle == "image":
+        (image,) = repository.glob("targets/*firmware-4.zip")
+        image.write_bytes(image.read_bytes()[::-1])
+    elif obstacle == "signature":
+        for file in repository.glob("metadata/*targets.json"):
+            file.write_text(json.dumps(json.loads(file.read_text()) | {"signatures": []}))
+    elif obstacle == "floor":
+        replacement.take_floor(PoolRecord(security_version_floor=3))
+
+    assert replacement.follow(4) == ((days, versions, obstacle) == (8, (4, 4), None))
+    with pytest.raises(FirmwareRefused, match="ExpiredMetadataError"):
+        replacement.stage(5, 0)
 
 
 def no_space(*_: object) -> None:
