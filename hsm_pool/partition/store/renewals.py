@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from hsm_pool import limits
 from hsm_pool.partition.store import record_levels
 from hsm_pool.partition.store.applied import AppliedState
+from hsm_pool.partition.store.chain import Head
 from hsm_pool.partition.store.clock import PoolClock
 from hsm_pool.partition.store.idleness import Idleness
 from hsm_pool.partition.store.lease import Lease
@@ -22,6 +23,20 @@ from hsm_pool.partition.store.turn_taking import TurnTaking
 from mhsm.record.v1 import record_pb2
 
 _LABEL = b"mhsm/renewal/v1"
+
+
+def _check_same_history(renewal: record_pb2.Renewal, head: Head) -> None:
+    """Raise Tampered if the sender has applied a transaction that this partition's store lacks.
+
+    A renewal is committed after the transaction that it reports. But if an older copy of a disk has voted,
+    etcd's members can hold different histories and still replicate renewals to each other.
+    """
+    sequence = renewal.applied_sequence
+    if sequence > head.sequence or (sequence == head.sequence and renewal.head_digest != head.digest):
+        raise Tampered(
+            f"partition {renewal.partition_index} has applied a transaction {sequence} that the store "
+            "does not show to this partition: the store was rolled back, or its members disagree"
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,6 +127,7 @@ class Renewals:
         self.peers.observe_level(renewal)
         if renewal.epoch != snapshot.keys.epoch:
             return False
+        _check_same_history(renewal, snapshot.head)
         self.idleness.observe_renewal(renewal.partition_index, idle=renewal.idle, from_watch=from_watch)
         if from_watch:  # before the lease starts, because requests read both without the lock
             self.clock.observe_renewal(renewal.partition_index, renewal.wall_time_ms)

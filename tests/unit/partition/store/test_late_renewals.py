@@ -8,6 +8,7 @@ cut off. The reader misses that renewal and reloads the store. The third partiti
 from __future__ import annotations
 
 import itertools
+from contextlib import suppress
 from dataclasses import replace
 
 import pytest
@@ -209,7 +210,8 @@ def unwritable_audit_log(schedule):
 def revision_went_backwards(schedule):
     """The reader applied a renewal that etcd then lost."""
     lost = revision_of(as_puts(schedule.renewal(THIRD)), len(schedule.history) + 1)
-    schedule.replicas[READER].apply(lost)
+    with suppress(Tampered):  # it reports a write that the reader has missed, which causes a reload too
+        schedule.replicas[READER].apply(lost)
     schedule.load(READER)
 
 
@@ -305,3 +307,17 @@ def test_late_renewal_does_not_restore_the_record_level_of_replaced_firmware(now
         schedule.renew(HOLDER)
     schedule.commit(late)
     assert schedule.replicas[READER].peers.record_level() == 1
+
+
+@pytest.mark.parametrize("own_writes", [0, 1])
+def test_a_renewal_from_another_history_is_detected(now, own_writes):
+    """G6: etcd's members can diverge without noticing, after an older copy of a disk has voted."""
+    schedule = Schedule(now)
+    schedule.watching.remove(HOLDER)
+    schedule.replicas[HOLDER].apply(revision_of(schedule.transaction(HOLDER), len(schedule.history) + 1))
+    for _ in range(own_writes):
+        schedule.write()
+    with pytest.raises(Tampered, match="members disagree"):
+        schedule.commit(renewal(schedule))
+    with pytest.raises(Tampered, match="members disagree"):
+        schedule.load(READER)
