@@ -192,7 +192,7 @@ def _fault_hints(snapshot: PoolSnapshot, view: PartitionView) -> list[str]:
             return [
                 f"only the patched partition {view.index} is quarantined: suspect its firmware",
                 *canary.ROLLBACK.steps,
-                f"if the rollback fails, use mhsm-fabric replace {view.index}",
+                "if the rollback fails, mhsm status says whether a replacement is safe",
             ]
         return []
     is_installed = not view.status.firmware_version
@@ -229,8 +229,9 @@ def recovery_hints(snapshot: PoolSnapshot, work: Work, besides: int | None) -> I
             yield from hints
         elif view.state_name == State.QUARANTINED:
             yield f"{log} says why partition {view.index} is quarantined"
-            if others_suffice:
-                yield f"mhsm-fabric replace {view.index}"
+            if others_suffice:  # the controller cannot see whether this disk has writes that the others lack
+                yield "the pool's status says whether a replacement is safe"
+                yield "mhsm status"
         elif view.state_name == State.LOCKED and others_suffice:
             yield f"partition {view.index} cannot get the pool's keys from the others; see {log}"
             yield f"mhsm-fabric replace {view.index}"

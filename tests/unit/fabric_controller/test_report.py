@@ -50,7 +50,7 @@ def test_halted_work_hides_no_broken_partition() -> None:
     work = Work(goal=RollOut((0,), {0: 4}), halted="partition 0 does not serve: QUARANTINED")
     quarantined = replace(DRAINED, state=State.QUARANTINED)
     lines = suggestions(picture(quarantined, OLD, OLD), work)
-    assert lines[1:2] == ["mhsm-fabric replace 0"]
+    assert lines[1:3] == ["the pool's status says whether a replacement is safe", "mhsm status"]
     assert lines[-2:] == ["mhsm-fabric resume", "mhsm-fabric halt --abandon"]
     assert suggestions(picture(DRAINED, OLD, OLD), work)[:1] == [
         "remove the cause and resume, or drop the work"
@@ -157,7 +157,7 @@ QUARANTINED = replace(OLD, state=State.QUARANTINED, fresh=False)
         ((LOCKED, LOCKED, LOCKED), "mhsm security-domain init-recovery --output attempt.json"),
         ((DRAINED, LOCKED, LOCKED), "mhsm-fabric resume 0"),
         ((OLD, OLD, LOCKED), "mhsm-fabric replace 2"),
-        ((OLD, OLD, QUARANTINED), "mhsm-fabric replace 2"),
+        ((OLD, OLD, QUARANTINED), "mhsm status"),
         ((OLD, OLD, DRAINED), "mhsm-fabric resume 2"),
         ((OLD, OLD, REPLACED), "mhsm-fabric replace 2"),
         ((OLD, OLD, replace(OLD, state=State.HEALING)), "mhsm-fabric status --watch"),
