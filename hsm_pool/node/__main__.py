@@ -41,7 +41,7 @@ def main() -> int:
     hardening.filter_system_calls(system_calls.NODE_AGENT)
     partition = settings_module.load(PartitionSettings, Path(settings.partition_settings_file))
     held = confinement.confine_agent(settings, partition)
-    agent.run(settings, lambda: agent.partition_command(settings), users, held)
+    agent.run(settings, lambda: agent.partition_command(settings), users, held, partition.store.endpoints[1:])
     return 0
 
 

@@ -46,7 +46,7 @@ from hsm_pool.common.settings import (
     TokenSettings,
 )
 from hsm_pool.identity.issuer_key_cache import KeyCache, stored_source
-from hsm_pool.node.etcd import etcd_binary
+from hsm_pool.node.etcd import etcd_binary, store_member
 from hsm_pool.node.files import damage, inventory, repair, table
 from hsm_pool.node.provisioning import ports
 from hsm_pool.node.provisioning.grpc_settings import grpc_settings, single_port_settings
@@ -501,6 +501,8 @@ class Supervisor:
             except ValueError as error:
                 # The agent runs as another user; its output must not be able to crash the supervisor.
                 _log.warning("invalid output from node agent", name=child.name, reason=str(error))
+        if len(self._indexes) < limits.PARTITIONS:
+            store_member.mark_identity_used(self._node(self._indexes[index]))
         return bool(lines)
 
     def _token_issuer(self, tokens: TokenSettings | None) -> dict[str, Any] | None:

@@ -88,6 +88,7 @@ class PoolStart:
         """The hosts of a three-machine pool's other machines, if the start waits for one of them."""
         self.serves = False
         """Whether a partition had a lease when the pool became ready."""
+        self.has_lost_disk = False
         self.failed_node: int | None = None
         """The one node that does not start, if any. The pool starts without it."""
         self.node_failure = ""
@@ -191,7 +192,7 @@ class PoolStart:
                 if connection := self._connection():
                     if region_files.condition(self._directory) != "running":
                         return []
-                    states, waits_for, awaited, self.serves = readiness.check(
+                    states, waits_for, awaited, self.serves, self.has_lost_disk = readiness.check(
                         connection,
                         first_only=first_only and self.failed_node is None,
                         skipped=self.failed_node,

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 
 RECOVER = "recover it in a new pool, from a backup\nmhsm help recovery"
 """The hint for a pool that is permanently lost."""
+LOST_DISK = "the disk of its store member is lost or outdated"
 _FAILURES_MIN = 5
 """How often in a row a process must exit soon after its start before the pool's start counts as failed.
 

@@ -37,6 +37,8 @@ class Progress(NamedTuple):
     """The hosts of a three-machine pool's other machines, if one of them must start first."""
     serves: bool = False
     """Whether a partition was seen with a lease."""
+    has_lost_disk: bool = False
+    """Whether this is one machine of three, whose etcd member stays down."""
 
 
 class Readiness:
@@ -68,6 +70,8 @@ class Readiness:
             if not entry.process_ids.get("partition"):
                 return Progress(None, f"partition {entry.index}: its process is being started")
             state, what = self._state(connection, entry.index)
+            if state and entry.store_disk_lost and connection.is_machine_directory:
+                return Progress([state], has_lost_disk=True)
             if state not in _READY:
                 if state and (awaited := self._unreachable_machines(connection)):
                     return Progress([state], awaited_machines=awaited)
@@ -99,11 +103,12 @@ class Readiness:
         """Return the host addresses of the pool's other machines if all of them are unreachable.
 
         Return an empty tuple if at least one responds, because one other machine is enough for this machine's
-        etcd member to form a quorum.
+        etcd member to form a quorum. A machine that has lost its disk does not count.
         """
-        if any(self._states_elsewhere(connection)):
+        lost = {index for status in self._statuses.values() for index in status.lost_disks}
+        others = [entry for entry in connection.partitions if not entry.is_here and entry.index not in lost]
+        if any(self._state(connection, entry.index)[0] for entry in others):
             return ()
-        others = (entry for entry in connection.partitions if not entry.is_here)
         return tuple(entry.endpoint.rpartition(":")[0] for entry in others)
 
     def _state(self, connection: Connection, index: int) -> tuple[PartitionState.ValueType | None, str]:

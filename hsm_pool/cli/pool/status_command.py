@@ -28,7 +28,7 @@ from hsm_pool.cli.common.output import format_count
 from hsm_pool.cli.common.runner import failure_of
 from hsm_pool.cli.common.suggestions import print_next_steps, with_pool_options
 from hsm_pool.cli.common.terminal import echo, escape
-from hsm_pool.cli.pool import damaged_files, outage, start_failures, strict_options
+from hsm_pool.cli.pool import damaged_files, newest_data, outage, start_failures, strict_options
 from hsm_pool.cli.pool.status_cause import cause_of
 from hsm_pool.cli.security_domain import ceremony_progress
 from hsm_pool.cli.security_domain.ceremony_progress import purpose
@@ -39,6 +39,7 @@ from hsm_pool.client.errors import PoolUnreachable
 from hsm_pool.client.pool import Pool
 from hsm_pool.client.region_files import condition
 from hsm_pool.common import durations, etcd_versions
+from hsm_pool.common.fault_cause import FaultCause
 from hsm_pool.common.regular_files import read_own_file
 from hsm_pool.errors import Cause, MHSMError
 from hsm_pool.identity import issuer_key_cache
@@ -66,7 +67,7 @@ harm that the fabric controller can do.
 """
 _FAILURES_SHOWN = 2
 """How often in a row a process must exit before it is reported. A single exit may be a deliberate kill."""
-_STORE_DISK_LOST = "the disk of its store member is lost: the member is down until the partition is replaced"
+_STORE_DISK_LOST = f"{start_failures.LOST_DISK}: the member is down until the other two admit it"
 _SILENT_SECONDS_SHOWN = 20
 """The age of the fabric controller's status file above which the controller is reported as stopped or hung.
 
@@ -160,9 +161,22 @@ def status(context: click.Context, watch: bool, verbose: bool, data_dir: Path, a
             steps = [_fallback_steps(rows)]
         steps += outage.unreadable_version_steps(rows, Path(connection.data_directory))
         steps = [region_steps, *_report_outage(connection, rows, steps)]
-        lines = with_pool_options("\n".join(steps)).split("\n")
+        lines = _addressed(connection, "\n".join(steps))
         print_next_steps("\n".join(dict.fromkeys(lines)))  # several problems can have the same remedy
     context.exit(code)
+
+
+def _addressed(connection: Connection, steps: str) -> Iterator[str]:
+    """Yield the steps with this command's options. The controller needs the first machine's directory."""
+    if connection.partitions[0].is_here:
+        yield from with_pool_options(steps).split("\n")
+        return
+    for line in steps.split("\n"):
+        if line.startswith(("mhsm-fabric ", "mhsm fabric ")):
+            yield "run the controller's commands on the first machine, with its data directory"
+            yield line
+        else:
+            yield with_pool_options(line)
 
 
 def _firmware_steps(connection: Connection, rows: list[dict[str, Any]]) -> list[str]:
@@ -181,6 +195,8 @@ def _report_outage(connection: Connection, rows: list[dict[str, Any]], steps: li
     if found is None:
         return [*steps, start_failures.RECOVER] if lost else steps
     echo(found.message)
+    if newest_data.next_steps(rows):
+        return steps
     if found.permanent:
         return [found.next_steps]
     return [*steps, found.next_steps]
@@ -362,6 +378,9 @@ def next_steps(
     rows: list[dict[str, Any]], ceremonies: dict[int, security_domain_pb2.Ceremony]
 ) -> Iterator[str]:
     yield from _resume_commands(rows)
+    if steps := newest_data.next_steps(rows):
+        yield steps
+        return
     if any(map(outage.has_firmware_fault, rows)):
         yield "mhsm fabric status"
     if ceremonies:  # starting another one would fail
@@ -434,7 +453,7 @@ def read_status_rows(pool: Pool, connection: Connection) -> list[dict[str, Any]]
     All rows have the same fields. If a partition does not respond, the fields that it would report are None.
     """
     rows: list[dict[str, Any]] = []
-    half_replaced: set[int] = set()
+    responses = []
     for entry in connection.partitions:
         row: dict[str, Any] = {
             "index": entry.index,
@@ -459,7 +478,7 @@ def read_status_rows(pool: Pool, connection: Connection) -> list[dict[str, Any]]
         except MHSMError as error:
             row["reason"] = error.message
         else:
-            half_replaced.update(response.half_replaced)
+            responses.append(response)
             row.update(
                 state=enclave_pb2.PartitionState.Name(response.state).removeprefix("PARTITION_STATE_"),
                 reason=response.state_reason,
@@ -468,7 +487,15 @@ def read_status_rows(pool: Pool, connection: Connection) -> list[dict[str, Any]]
                 **_reported_fields(response),
             )
     for row in rows:
-        row["half_replaced"] = row["index"] in half_replaced
+        index = row["index"]
+        row["half_replaced"] = any(index in response.half_replaced for response in responses)
+        if not connection.partitions[index].is_here:
+            row["store_disk_lost"] = any(index in response.lost_disks for response in responses)
+    # If both intact partitions have leases, they have the same history, so the older disk did no harm.
+    agree = all(row["fresh"] for row in rows if not row["store_disk_lost"])
+    for row in rows:
+        was_outvoted = not agree and any(row["index"] in response.outvoted for response in responses)
+        row["ahead_of_store"] = was_outvoted or row["cause"] == FaultCause.STORE_ROLLED_BACK
     return rows
 
 
@@ -476,6 +503,7 @@ def _reported_fields(response: pool_pb2.GetPartitionStatusResponse) -> dict[str,
     return {
         "lease_remaining_ms": response.lease_remaining_ms,
         "applied_sequence": response.applied_sequence,
+        "saved_sequence": response.saved_sequence,
         "head": response.head_digest_prefix,
         "incarnation": response.incarnation,
         "sealing": response.sealing,
@@ -511,9 +539,10 @@ def _lines(row: dict[str, Any]) -> Iterator[str]:
 
 
 def outage_lines(rows: list[dict[str, Any]]) -> Iterator[str]:
-    """Explain why a pool rejects all calls although the table shows its partitions as serving."""
+    """Explain the problems that the table does not show, because they involve several partitions."""
     if has_lost_all_leases(rows):
         yield "no partition has a lease, so calls fail: leases need two working store members"
+    yield from newest_data.lines(rows)
 
 
 def crash_loop_lines(row: dict[str, Any]) -> Iterator[str]:
@@ -540,6 +569,8 @@ def repair_commands(rows: list[dict[str, Any]]) -> Iterator[str]:
 
 
 def _can_replace(rows: list[dict[str, Any]], row: dict[str, Any]) -> bool:
+    if row["ahead_of_store"]:
+        return False
     return len(set(_serving(rows)) - {row["index"]}) >= _OTHERS_MIN
 
 

@@ -31,10 +31,12 @@ from hsm_pool.cli.pool import (
     cloud_options,
     damaged_files,
     hardening_option,
+    newest_data,
     outage,
     pool_settings,
     pool_start,
     prerequisites,
+    start_failures,
     store_quota,
     task_limit,
     up_options,
@@ -171,6 +173,11 @@ def _report_outage(
     """Exit if no partition can serve. A background pool keeps running, so that it can be examined."""
     from mhsm.enclave.v1.enclave_pb2 import PARTITION_STATE_LOCKED, PARTITION_STATE_PROVISIONED
 
+    if start.has_lost_disk:
+        why = f"this machine's node is running, but {start_failures.LOST_DISK}"
+        hint = "start the other two machines; the status then names the commands that rebuild this one"
+        _fail_unless_attached(start, Failure(why, f"{hint}\nmhsm status", UNREACHABLE))
+        return
     if start.serves or start.awaited or set(states) <= {PARTITION_STATE_LOCKED, PARTITION_STATE_PROVISIONED}:
         return
     from hsm_pool.cli.pool import status_command
@@ -183,15 +190,22 @@ def _report_outage(
     if found is None:
         return
     steps = [found.next_steps]
-    if not found.permanent:
+    if protective := newest_data.next_steps(rows):
+        steps = ["mhsm status", protective]
+    elif not found.permanent:
         remedy = outage.unreadable_record_steps(rows, directory) or ["mhsm status"]
         steps = [*status_command.next_steps(rows, {}), *remedy, *steps]
     failure = Failure(found.message, "\n".join(steps), UNREACHABLE, reason=outage.REASON)
     failure.details = tuple(f"partition {row['index']}: {row['reason']}" for row in rows if row["reason"])
-    if start.attached and not found.permanent:  # an error would stop the pool, which a repair needs
-        failure.show()
-        return
-    raise failure
+    if found.permanent:
+        raise failure
+    _fail_unless_attached(start, failure)
+
+
+def _fail_unless_attached(start: pool_start.PoolStart, failure: Failure) -> None:
+    if not start.attached:
+        raise failure
+    failure.show()  # an error would stop the pool, which a repair needs
 
 
 def _report_failed_node(start: pool_start.PoolStart) -> None:

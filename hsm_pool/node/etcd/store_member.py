@@ -6,12 +6,13 @@ import ctypes
 import socket
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 from urllib.parse import urlsplit
 
 from hsm_pool import limits
+from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.etcd_versions import Version
 from hsm_pool.common.settings import NodeSettings, StoreMemberSettings, listened_on
 from hsm_pool.node.etcd import etcd_binary, etcd_wrapper, version_record
@@ -46,6 +47,8 @@ _CORRUPTION_CHECK_INTERVAL = "30s"
 _LISTENING_SECONDS = 0.2
 TIMER_SLACK_NANOSECONDS = 1_000_000
 _PR_SET_TIMERSLACK = 29
+USED_MARKER = "pki/member-started"
+"""An empty file in the node's directory, placed so that a copy of the node's identity includes it."""
 
 
 def with_binary(settings: NodeSettings) -> NodeSettings:
@@ -79,6 +82,23 @@ def has_log(data_directory: Path) -> bool:
         return (data_directory / "member" / "wal").is_dir()
     except PermissionError:  # the agent has no access before the member's first start
         return False
+
+
+def mark_identity_used(node: Path) -> None:
+    """If the node's member has data, keep copies of the node's identity from ever starting a new cluster."""
+    marker = node / USED_MARKER
+    with suppress(OSError):  # the identity may be read-only; the other nodes then provide the evidence
+        if has_log(node / "store") and not marker.parent.is_symlink() and not marker.exists():
+            write_atomically(marker, b"")
+
+
+def has_own_machine(settings: NodeSettings) -> bool:
+    member = settings.store_member
+    if member is None:
+        return False
+    return any(
+        urlsplit(url).hostname != urlsplit(member.peer_url).hostname for url in other_peer_urls(member)
+    )
 
 
 def command(settings: StoreMemberSettings, *, joining: bool, node: Path | None = None) -> list[str]:

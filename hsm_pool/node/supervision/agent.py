@@ -19,12 +19,13 @@ from pathlib import Path
 
 from hsm_pool.common import logs, process_environment
 from hsm_pool.common.atomic_write import write_atomically
-from hsm_pool.common.settings import REST_SOCKET, NodeSettings
+from hsm_pool.common.settings import REST_SOCKET, NodeSettings, StoreMemberSettings
 from hsm_pool.errors import FirmwareRefused
 from hsm_pool.node.etcd import store_member
 from hsm_pool.node.etcd.store_disk import StoreDisk
 from hsm_pool.node.supervision import ownership
 from hsm_pool.node.supervision import partition_admission as admission
+from hsm_pool.node.supervision.disk_watch import DiskWatch, query_membership
 from hsm_pool.node.supervision.exit_notice import ExitNotices, incarnation, partition_is_dead
 from hsm_pool.node.supervision.ownership import NodeUsers
 from hsm_pool.node.supervision.partition_admission import AdmissionWatch
@@ -108,6 +109,7 @@ def run(
     command: Callable[[], Sequence[str]],
     users: NodeUsers | None = None,
     held: HeldFiles | None = None,
+    other_members: Sequence[str] = (),
 ) -> None:
     """Start and supervise the node's partition and etcd member. Call this from the main thread.
 
@@ -115,6 +117,7 @@ def run(
 
     ``command`` is called before each start of the partition. ``users`` is None for the current user. ``held``
     has the files that this process's Landlock rules refer to, and is None if it is not confined.
+    ``other_members`` has the client endpoints of the other nodes' etcd members.
     """
     restart = RestartPolicy(settings, held)
     signals = SignalPipe()
@@ -134,28 +137,29 @@ def run(
     admitted = admission.read(settings)
     if not admitted.done:
         admission.apply(settings, admitted, users)
+    member_runs_as = users.member_runs_as if users else None
     if settings.store_member:
-        member_runs_as = users.member_runs_as if users else None
         member = Child("store", (), logs, _STORE_BACKOFF_SECONDS, run_as=member_runs_as)
         children.insert(0, member)
+        _prepare_store(settings.store_member, users)  # until then, the agent cannot see the member's log
     disk = StoreDisk(settings, admitted.number)
     version = INSTALLED
-    watch = AdmissionWatch(settings, admitted.number)
-    last = incarnation(settings)
-    if last and partition_is_dead(settings):
-        notices.send(last)
+    query = partial(query_membership, settings.store_member, other_members, member_runs_as)
+    watch = AdmissionWatch(settings, admitted.number, query, disk.skip_admission)
+    disk_watch = DiskWatch(settings, disk, query)
+    _announce_exit(settings, notices)
     with selectors.DefaultSelector() as selector:
-        selector.register(signals.reader, selectors.EVENT_READ)
-        selector.register(watch.reader, selectors.EVENT_READ)
+        for reader in (signals.reader, watch.reader, disk_watch.reader):
+            selector.register(reader, selectors.EVENT_READ)
         while not signals.stopping and not restart.due(partition, member):
-            changed = False
+            changed = _take_verdict(disk_watch, disk, member)
             new = watch.take()
             if new:
                 _log.warning("replacement partition admitted", number=new.number)
                 _replace(settings, new, partition, member, users)
                 disk.admit(new.number)
                 changed = True
-            disk.poll()
+            changed = disk.poll() or changed
             _kill_if_hung(settings, partition, version)
             for child in children:
                 changed = child.settle() or changed
@@ -163,11 +167,8 @@ def run(
                 if child.reap():
                     changed = True
                     _note_exit(settings, child, version if child is partition else None)
-                    # The child may have exited because another process holds the lock, so check the lock.
-                    # Read the incarnation first, so that the notice cannot name a newer process.
-                    last = incarnation(settings)
-                    if child is partition and last and partition_is_dead(settings):
-                        notices.send(last)
+                    if child is partition:
+                        _announce_exit(settings, notices)
                 if not child.due():
                     continue
                 if child is partition and disk.joining:
@@ -185,14 +186,34 @@ def run(
                     _start_store(settings, child, disk, users)
             if changed:
                 _report(settings, partition, member, disk)
-            longest = _LOOP_SECONDS if disk.settled else _JOINING_SECONDS
+            longest = _JOINING_SECONDS if disk.creating_log else _LOOP_SECONDS
             selector.select(next_wait_seconds(children, restart.wait_seconds(partition, longest)))
             signals.drain()
     partition.stop(_PARTITION_STOP_SECONDS)
     if member and settings.store_member:
         member.stop(_STORE_STOP_SECONDS, partial(store_member.has_successor, settings.store_member))
     watch.close()
+    disk_watch.close()
     notices.close()
+
+
+def _announce_exit(settings: NodeSettings, notices: ExitNotices) -> None:
+    # The partition may have exited because another process holds the lock, so check the lock.
+    # Read the incarnation first, so that the notice cannot name a newer process.
+    last = incarnation(settings)
+    if last and partition_is_dead(settings):
+        notices.send(last)
+
+
+def _take_verdict(watch: DiskWatch, disk: StoreDisk, member: Child | None) -> bool:
+    """If the disk's state has changed, stop the etcd member or schedule its start, and return True."""
+    if not watch.take_change() or member is None:
+        return False
+    if disk.rejected:
+        member.kill()
+    elif member.process is None:
+        member.start_at = time.monotonic()
+    return True
 
 
 def _kill_if_hung(settings: NodeSettings, partition: Child, version: int) -> None:
@@ -237,22 +258,25 @@ def _start_store(settings: NodeSettings, member: Child, disk: StoreDisk, users: 
     """Prepare the etcd member's directory and start the member, unless the member has lost its data."""
     if settings.store_member is None:
         return
-    directory = Path(settings.store_member.data_directory)
     member.start_at = time.monotonic() + _LOST_DISK_SECONDS
+    if _prepare_store(settings.store_member, users) and disk.may_start():
+        member.command = store_member.command(
+            settings.store_member, joining=disk.joining, node=Path(settings.data_directory)
+        )
+        with store_member.timer_slack():
+            member.start()
+
+
+def _prepare_store(member: StoreMemberSettings, users: NodeUsers | None) -> bool:
+    directory = Path(member.data_directory)
     try:
         ownership.create_if_missing(directory, 0o700, None)
         if users:
             ownership.assign_store_directory(directory, users)
     except OSError as error:  # the member may have replaced it with a symlink
         _log.error("cannot prepare the store member's directory", cause=error.strerror)
-        return
-    # A member that lost its data stays down until the partition is replaced.
-    if disk.may_start():
-        member.command = store_member.command(
-            settings.store_member, joining=disk.joining, node=Path(settings.data_directory)
-        )
-        with store_member.timer_slack():
-            member.start()
+        return False
+    return True
 
 
 def _prepare_partition(settings: NodeSettings, users: NodeUsers | None) -> None:

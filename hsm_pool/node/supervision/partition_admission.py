@@ -15,6 +15,7 @@ import json
 import os
 import shutil
 import threading
+from collections.abc import Callable
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
@@ -25,6 +26,7 @@ from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.settings import NodeSettings
 from hsm_pool.errors import FirmwareRefused
 from hsm_pool.node.etcd import store_disk
+from hsm_pool.node.etcd.membership import Membership
 from hsm_pool.node.supervision import ownership
 from hsm_pool.node.supervision.exit_notice import incarnation, read_incarnation
 from hsm_pool.node.supervision.ownership import NodeUsers
@@ -42,7 +44,8 @@ _PAUSE_SECONDS = 1.0
 """The pause between two calls. Older firmware responds without waiting."""
 _WAIT_SECONDS = 30
 """How long a partition may hold a call while it has no new admission to report."""
-_CALL_SECONDS = _WAIT_SECONDS + 2.0
+_CONFIRM_SECONDS = 2.0
+_CALL_SECONDS = _WAIT_SECONDS + _CONFIRM_SECONDS
 _OPTIONS = (
     ("grpc.max_reconnect_backoff_ms", 1_000),
     ("grpc.use_local_subchannel_pool", 1),
@@ -141,19 +144,31 @@ class AdmissionWatch:
 
     It polls each other partition from a separate thread. ``reader`` becomes readable when an approval
     arrives.
+
+    An approval works once. A restored disk does not know which ones it has used, so ``query`` must confirm
+    that the new etcd member has never started. Otherwise ``on_used`` is called with the approval's number.
     """
 
-    def __init__(self, settings: NodeSettings, known: int) -> None:
+    def __init__(
+        self,
+        settings: NodeSettings,
+        known: int,
+        query: Callable[[], Membership],
+        on_used: Callable[[int], None],
+    ) -> None:
+        self._query = query
+        self._on_used = on_used
+        self._deciding = threading.Lock()
         credentials = inner_channels.credentials(settings.identity)
         self._channels = [
             inner_channels.open_channel(endpoint, credentials, _OPTIONS)
             for endpoint in settings.peer_node_endpoints
         ]
-        self._taken = known
+        self._known = known
         self._stopping = threading.Event()
         self.reader, self._writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         self._threads = [
-            threading.Thread(target=self._run, args=(stub, known), name="admission", daemon=True)
+            threading.Thread(target=self._run, args=(stub,), name="admission", daemon=True)
             for stub in map(node_pb2_grpc.NodeServiceStub, self._channels)
         ]
         for thread in self._threads:
@@ -166,9 +181,6 @@ class AdmissionWatch:
         except BlockingIOError:
             return None
         number, lowest = max(tuple(map(int, line.split())) for line in data.split(b"\n")[:-1])
-        if number <= self._taken:  # each partition reports it
-            return None
-        self._taken = number
         return Admission(number, lowest, done=False)
 
     def close(self) -> None:
@@ -181,14 +193,26 @@ class AdmissionWatch:
         os.close(self.reader)
         os.close(self._writer)
 
-    def _run(self, stub: node_pb2_grpc.NodeServiceStub, known: int) -> None:
+    def _run(self, stub: node_pb2_grpc.NodeServiceStub) -> None:
         while not self._stopping.wait(_PAUSE_SECONDS):
-            request = node_pb2.GetAdmissionRequest(known_number=known, wait_seconds=_WAIT_SECONDS)
-            try:
+            request = node_pb2.GetAdmissionRequest(known_number=self._known, wait_seconds=_WAIT_SECONDS)
+            with contextlib.suppress(grpc.RpcError, ValueError):  # ValueError: the channel was just closed
                 # A blocking call, because a future would start a thread that polls.
                 reply = stub.GetAdmission(request, timeout=_CALL_SECONDS)
-            except (grpc.RpcError, ValueError):  # ValueError: the channel has just been closed
-                continue
-            if reply.number > known:
-                known = reply.number
-                os.write(self._writer, f"{reply.number} {reply.incarnation}\n".encode())
+                with self._deciding:  # each partition reports it
+                    if reply.number > self._known and not self._stopping.is_set():
+                        self._decide(stub, reply.number, reply.incarnation)
+
+    def _decide(self, stub: node_pb2_grpc.NodeServiceStub, number: int, lowest_incarnation: int) -> None:
+        membership = self._query()
+        if membership is Membership.NO_MAJORITY:
+            return
+        # The member that the query found may belong to a replacement that has begun since.
+        if stub.GetAdmission(node_pb2.GetAdmissionRequest(), timeout=_CONFIRM_SECONDS).number != number:
+            return
+        self._known = number
+        if membership is Membership.ADDED:
+            os.write(self._writer, f"{number} {lowest_incarnation}\n".encode())
+        else:
+            _log.warning("ignoring an admission that was already used", number=number)
+            self._on_used(number)

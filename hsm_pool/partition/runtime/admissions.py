@@ -29,10 +29,12 @@ def admit(
     index: int,
     operation: Operation,
     deadline: Deadline,
+    used_admission: int = 0,
 ) -> None:
     """Approve a replacement for the dead partition ``index``, and replace its member in the etcd cluster.
 
-    ``member_peer_urls`` is empty if the store is external.
+    ``member_peer_urls`` is empty if the store is external. ``used_admission`` is an admission whose etcd
+    member has lost its data again, according to the node's agent.
 
     Raises:
         PartitionServes: The partition to replace is still serving.
@@ -45,6 +47,10 @@ def admit(
     try:
         member_id = store.members().get(peer_url, 0) if peer_url else 0
         incarnation = replica.peers.incarnation(index) + 1
+        last = replica.snapshot.state.pool().admissions.get(index)
+        if last and last.number == used_admission:
+            # Its partition may never have been seen. The command would then count as a retry.
+            incarnation = max(incarnation, last.incarnation + 1)
         now_ms = serving.real_time_ms()
         command = AdmitPartition(now_ms, index, incarnation, member_id, replica.peers.await_serving())
         _commit(serving, command, operation, deadline)

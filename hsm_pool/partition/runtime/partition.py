@@ -36,6 +36,7 @@ from hsm_pool.partition.runtime.firmware_faults import FirmwareFaults
 from hsm_pool.partition.runtime.healing import KeyProvider, PeerSilent
 from hsm_pool.partition.runtime.key_search import KeySearch
 from hsm_pool.partition.runtime.lifecycle import Lifecycle
+from hsm_pool.partition.runtime.peer_disks import PeerDisks
 from hsm_pool.partition.runtime.platform_seal import PlatformSeal
 from hsm_pool.partition.runtime.serving import Serving
 from hsm_pool.partition.runtime.status import HeaderApplied, PartitionState, Status
@@ -76,6 +77,7 @@ class Partition:
     ) -> None:
         self.settings = settings
         self.state_directory = StateDirectory(Path(settings.data_directory))
+        self.peer_disks = PeerDisks(Path(settings.data_directory))
         self.attester = Attester(settings, self.state_directory.incarnation)
         anchors = TrustAnchors.load(
             settings.platform.root_certificate_file, settings.owner.root_certificate_file

@@ -15,12 +15,14 @@ from __future__ import annotations
 import fcntl
 import os
 import struct
+from contextlib import suppress
 from pathlib import Path
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+from google.protobuf.message import DecodeError
 
 from hsm_pool.common.atomic_write import remove_temporary_files, write_atomically
 from hsm_pool.common.secret import SecretBytes
@@ -121,6 +123,17 @@ class StateDirectory:
                 "pool"
             )
         return best
+
+    def unverified_sequence(self) -> int:
+        """Return the saved sequence number, or 0. It needs no keys, so use it only to inform an operator."""
+        newest = 0
+        for turn in (0, 1):
+            slot = os.pread(self._slots, _SLOT_BYTES, turn * _SLOT_BYTES)
+            with suppress(struct.error, DecodeError):
+                length, _ = struct.unpack_from(_PREFIX, slot)
+                body = slot[_PREFIX_BYTES : _PREFIX_BYTES + length]
+                newest = max(newest, record_pb2.PartitionStateSecret.FromString(body).sequence)
+        return newest
 
     def has_head(self) -> bool:
         """Return whether this partition has ever saved a position in the pool's hash chain.

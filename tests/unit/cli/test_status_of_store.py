@@ -22,6 +22,7 @@ def test_a_paused_process_gets_the_command_that_resumes_it() -> None:
         row = {"index": 1, "state": "UNREACHABLE", "half_replaced": False, "store_disk_lost": False}
         row["process_ids"] = {"partition": process.pid, "store_member": process.pid}
         row |= {"reason": "", "store_full": False, "audit_failure": "", "failures": {}}
+        row |= {"ahead_of_store": False, "cause": ""}
         running = list(next_steps([row], {}))
         process.send_signal(signal.SIGSTOP)
         os.waitpid(process.pid, os.WUNTRACED)
@@ -38,6 +39,8 @@ def test_an_outage_is_explained_only_if_no_serving_partition_has_a_lease() -> No
     stale = {"index": 0, "state": "SERVING", "fresh": False}
     locked = {"index": 1, "state": "LOCKED", "fresh": False}
     fresh = {"index": 2, "state": "SERVING", "fresh": True}
+    for row in (stale, locked, fresh):
+        row.update(ahead_of_store=False, store_disk_lost=False)
     assert "two working store members" in next(outage_lines([stale, locked]))
     assert list(outage_lines([stale, fresh])) == []
     assert list(outage_lines([locked])) == []

@@ -133,6 +133,8 @@ QUARANTINED = enclave_pb2.PARTITION_STATE_QUARANTINED
         ({"state": DRAINED, "half_replaced": [2]}, True),
         ({"half_replaced": [2]}, True),  # it is dead, the others know
         ({"state": LOCKED, "state_cause": pool_pb2.STATE_CAUSE_EVIDENCE_REFUSED}, False),
+        ({"state": QUARANTINED, "fault_cause": pool_pb2.FAULT_CAUSE_STORE_ROLLED_BACK}, False),
+        ({"state": QUARANTINED, "outvoted": [2]}, False),
         ({"state": DRAINED}, False),
         ({}, False),
     ],

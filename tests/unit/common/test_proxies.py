@@ -27,6 +27,7 @@ from hsm_pool.client.connection import ClientIdentity, Connection
 from hsm_pool.common import settings
 from hsm_pool.common.settings import NodeSettings, PartitionSettings, Peer, TraceSettings
 from hsm_pool.errors import MHSMError
+from hsm_pool.node.etcd.membership import Membership
 from hsm_pool.node.provisioning.layout import NewPool, provision
 from hsm_pool.node.supervision import exit_notice, partition_admission
 from hsm_pool.node.supervision.exit_notice import ExitNotices
@@ -139,7 +140,7 @@ def by_exit_notice(data_directory: Path, endpoint: str) -> None:
 
 
 def by_admission(data_directory: Path, endpoint: str) -> AdmissionWatch:
-    return AdmissionWatch(node(data_directory, endpoint), 0)
+    return AdmissionWatch(node(data_directory, endpoint), 0, lambda: Membership.ADDED, lambda _: None)
 
 
 def by_controller(data_directory: Path, endpoint: str) -> None:

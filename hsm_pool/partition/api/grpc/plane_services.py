@@ -11,6 +11,7 @@ from grpc_health.v1 import health_pb2
 
 from hsm_pool import limits
 from hsm_pool.common import compat_rules
+from hsm_pool.common.disk_reports import DiskReport, DiskVersion
 from hsm_pool.common.settings import PartitionSettings
 from hsm_pool.errors import MHSMError, NotFresh, PartitionStarting, PermissionDenied, Unauthenticated
 from hsm_pool.partition.api.grpc.errors import final_status
@@ -56,6 +57,9 @@ class PoolService:
             recovery_path=status.recovery_path,
             required=status.required,
             accepted_shares=status.accepted_shares,
+            saved_sequence=status.saved_sequence,
+            lost_disks=status.lost_disks,
+            outvoted=status.outvoted,
             audit_records=status.audit_records,
             audit_lost_records=status.audit_lost_records,
             audit_failure=status.audit_failure,
@@ -197,12 +201,27 @@ class NodeService:
         self, request: node_pb2.GetAdmissionRequest, call: GrpcCall
     ) -> node_pb2.GetAdmissionResponse:
         index = call.caller.index
+        response = node_pb2.GetAdmissionResponse()
         if index is None:
-            return node_pb2.GetAdmissionResponse()
-        admission = self._waits.wait(index, request.known_number, request.wait_seconds)
-        if admission is None:
-            return node_pb2.GetAdmissionResponse()
-        return node_pb2.GetAdmissionResponse(number=admission.number, incarnation=admission.incarnation)
+            return response
+        if request.HasField("disk"):
+            response = self._record_disk(index, request.disk)
+        if admission := self._waits.wait(index, request.known_number, request.wait_seconds):
+            response.number = admission.number
+            response.incarnation = admission.incarnation
+        return response
+
+    def _record_disk(self, index: int, disk: node_pb2.DiskReport) -> node_pb2.GetAdmissionResponse:
+        partition = self._partition
+        version = DiskVersion(disk.version.admission, disk.version.counter)
+        newest = disk.newest_partition if disk.HasField("newest_partition") else None
+        known = partition.peer_disks.record(
+            index, DiskReport(version, disk.lost, disk.used_admission, newest)
+        )
+        return node_pb2.GetAdmissionResponse(
+            disk_version=node_pb2.DiskVersion(admission=known.admission, counter=known.counter),
+            pool_is_new=partition.status.header is None and not partition.state_directory.has_head(),
+        )
 
     def _ready_admission(self, index: int) -> Admission | None:
         serving = self._partition.holding_keys()

@@ -17,6 +17,7 @@ from dataclasses import dataclass
 import structlog
 
 from hsm_pool import limits
+from hsm_pool.common.disk_reports import DiskReport
 from hsm_pool.common.fault_cause import FaultCause
 from hsm_pool.errors import FirmwareRefused, InvalidField, Overloaded, PartitionReplaced, PartitionStarting
 from hsm_pool.partition.core.commands import (
@@ -173,7 +174,8 @@ class Commands:
                     "index must name another partition: a partition cannot replace itself", field="index"
                 )
             urls = self._partition.settings.store.member_peer_urls
-            admit(serving, self._partition.store, urls, index, call.record, call.deadline)
+            used = self._partition.peer_disks.recent().get(index, DiskReport()).used_admission
+            admit(serving, self._partition.store, urls, index, call.record, call.deadline, used)
 
     def stage_firmware(self, call: Call, stamp: Stamp, version: int) -> None:
         """Download and verify a firmware image."""

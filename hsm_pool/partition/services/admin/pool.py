@@ -72,6 +72,10 @@ class PartitionStatus:
     the stored flag, so it reports the value from its settings file.
     """
     serving: ServingStatus | None = None
+    saved_sequence: int = 0
+    lost_disks: Sequence[int] = ()
+    outvoted: Sequence[int] = ()
+    """The partitions in whose absence an older copy of a disk has voted."""
 
 
 @lru_cache(maxsize=1)
@@ -148,6 +152,7 @@ class PoolStatus:
             fault_cause = FaultCause.FAULTY_FIRMWARE
         cosigned = audit.history.newest_cosigned
         header, serving = status.header, status.holding_keys()
+        disks = partition.peer_disks.recent()
         return PartitionStatus(
             state=status.state,
             reason=cause.value if cause else status.reason or partition.faults.reason,
@@ -167,6 +172,9 @@ class PoolStatus:
             ceremony_child_hardening=self._ceremonies.child_hardening,
             testing=serving.replica.snapshot.state.pool().testing if serving else partition.settings.testing,
             serving=self._serving(serving) if serving else None,
+            saved_sequence=partition.state_directory.unverified_sequence(),
+            lost_disks=[index for index, disk in disks.items() if disk.lost],
+            outvoted=[disk.newest_partition for disk in disks.values() if disk.newest_partition is not None],
         )
 
     def _serving(self, serving: Serving) -> ServingStatus:

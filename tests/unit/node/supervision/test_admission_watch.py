@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import os
+import select
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -15,6 +15,7 @@ import pytest
 
 from hsm_pool.common import settings
 from hsm_pool.common.settings import NodeSettings, PartitionSettings
+from hsm_pool.node.etcd.membership import Membership
 from hsm_pool.node.provisioning.layout import NewPool, provision
 from hsm_pool.node.supervision import partition_admission
 from hsm_pool.node.supervision.partition_admission import Admission, AdmissionWatch
@@ -33,6 +34,7 @@ class Peer(node_pb2_grpc.NodeServiceServicer):
         agent = settings.load(NodeSettings, directory / "nodes/0/node.json")
         self.agent = replace(agent, peer_node_endpoints=(self._settings.node_endpoint,))
         self.holding, self.cancelled = threading.Event(), threading.Event()
+        self.number = 1
         self.start()
 
     def start(self) -> None:
@@ -51,11 +53,11 @@ class Peer(node_pb2_grpc.NodeServiceServicer):
         self, request: GetAdmissionRequest, context: grpc.ServicerContext
     ) -> GetAdmissionResponse:
         ended = threading.Event()
-        if request.known_number == 1 and request.wait_seconds and context.add_callback(ended.set):
+        if request.known_number == self.number and request.wait_seconds and context.add_callback(ended.set):
             self.holding.set()
             if ended.wait(SECONDS_MAX):
                 self.cancelled.set()
-        return GetAdmissionResponse(number=1, incarnation=7)
+        return GetAdmissionResponse(number=self.number, incarnation=7)
 
 
 @pytest.fixture
@@ -67,16 +69,42 @@ def peer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Peer]:
 
 
 def test_an_admission_is_reported_once_and_closing_cancels_the_wait_for_the_next(peer: Peer) -> None:
-    with closing(AdmissionWatch(peer.agent, 0)) as watch:
-        assert peer.holding.wait(SECONDS_MAX)
+    results = [Membership.ADDED, Membership.NO_MAJORITY]
+    twice = replace(peer.agent, peer_node_endpoints=peer.agent.peer_node_endpoints * 2)
+    with closing(AdmissionWatch(twice, 0, results.pop, pytest.fail)) as watch:
+        assert select.select([watch.reader], [], [], SECONDS_MAX)[0]
         assert watch.take() == Admission(1, 7, done=False)
-        os.write(watch._writer, b"1 7\n")  # as the other partition's thread does
+        assert results == [], "it must wait for a majority"
+        assert peer.holding.wait(SECONDS_MAX)
         assert watch.take() is None
     assert peer.cancelled.wait(SECONDS_MAX)
 
 
+def test_an_admission_whose_member_has_run_is_not_applied_again(peer: Peer) -> None:
+    """G1: the node would join with an empty disk under a live member's ID."""
+    used = []
+    with closing(AdmissionWatch(peer.agent, 0, lambda: Membership.USED, used.append)) as watch:
+        assert peer.holding.wait(SECONDS_MAX)
+        assert (watch.take(), used) == (None, [1])
+
+
+def test_an_admission_does_not_take_the_member_of_its_successor(peer: Peer) -> None:
+    taken = []
+
+    def query():
+        peer.number = 2
+        taken.append(watch.take())
+        return Membership.ADDED
+
+    peer.stop()
+    with closing(AdmissionWatch(peer.agent, 0, query, pytest.fail)) as watch:
+        peer.start()
+        assert peer.holding.wait(SECONDS_MAX)
+        assert [*taken, watch.take()] == [None, None, Admission(2, 7, done=False)]
+
+
 def test_the_watch_continues_after_the_partition_restarts(peer: Peer) -> None:
-    with closing(AdmissionWatch(peer.agent, 1)):
+    with closing(AdmissionWatch(peer.agent, 1, pytest.fail, pytest.fail)):
         assert peer.holding.wait(SECONDS_MAX)
         peer.stop()
         peer.holding.clear()

@@ -63,23 +63,93 @@ class GetAdmissionRequest(_message.Message):
 
     KNOWN_NUMBER_FIELD_NUMBER: _builtins.int
     WAIT_SECONDS_FIELD_NUMBER: _builtins.int
+    DISK_FIELD_NUMBER: _builtins.int
     known_number: _builtins.int
     """The latest admission that the agent knows of; 0 when there was none."""
     wait_seconds: _builtins.int
     """How long the partition may wait for a later admission before it responds. It may respond earlier."""
+    @_builtins.property
+    def disk(self) -> Global___DiskReport:
+        """The state of the node's disk. Firmware of 1.4 and earlier ignores it."""
+
     def __init__(
         self,
         *,
         known_number: _builtins.int = ...,
         wait_seconds: _builtins.int = ...,
+        disk: Global___DiskReport | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["disk", b"disk"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["known_number", b"known_number", "wait_seconds", b"wait_seconds"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["disk", b"disk", "known_number", b"known_number", "wait_seconds", b"wait_seconds"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___GetAdmissionRequest: _TypeAlias = GetAdmissionRequest  # noqa: Y015
+
+@_typing.final
+class DiskVersion(_message.Message):
+    """Orders the states of one node's disk, first by admission. An older copy of the disk has a lower version."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ADMISSION_FIELD_NUMBER: _builtins.int
+    COUNTER_FIELD_NUMBER: _builtins.int
+    admission: _builtins.int
+    """The admission that created the node's etcd member; 0 for the original member."""
+    counter: _builtins.int
+    """Increases at each start of the agent, and after writes; 0 while the member has no data."""
+    def __init__(
+        self,
+        *,
+        admission: _builtins.int = ...,
+        counter: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["admission", b"admission", "counter", b"counter"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DiskVersion: _TypeAlias = DiskVersion  # noqa: Y015
+
+@_typing.final
+class DiskReport(_message.Message):
+    """The state of a node's disk."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    VERSION_FIELD_NUMBER: _builtins.int
+    LOST_FIELD_NUMBER: _builtins.int
+    USED_ADMISSION_FIELD_NUMBER: _builtins.int
+    NEWEST_PARTITION_FIELD_NUMBER: _builtins.int
+    lost: _builtins.bool
+    """Whether the etcd member is kept down, because the disk is empty or an older copy."""
+    used_admission: _builtins.int
+    """An admission whose etcd member has lost its data, so that a replacement needs a new one; or 0."""
+    newest_partition: _builtins.int
+    """Set if the member had already voted when this partition showed that the disk is an older copy."""
+    @_builtins.property
+    def version(self) -> Global___DiskVersion:
+        """The partition stores the highest version. It is always zero on a single machine."""
+
+    def __init__(
+        self,
+        *,
+        version: Global___DiskVersion | None = ...,
+        lost: _builtins.bool = ...,
+        used_admission: _builtins.int = ...,
+        newest_partition: _builtins.int | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_newest_partition", b"_newest_partition", "newest_partition", b"newest_partition", "version", b"version"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_newest_partition", b"_newest_partition", "lost", b"lost", "newest_partition", b"newest_partition", "used_admission", b"used_admission", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__newest_partition: _TypeAlias = _typing.Literal["newest_partition"]  # noqa: Y015
+    _WhichOneofArgType__newest_partition: _TypeAlias = _typing.Literal["_newest_partition", b"_newest_partition"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__newest_partition) -> _WhichOneofReturnType__newest_partition | None: ...
+
+Global___DiskReport: _TypeAlias = DiskReport  # noqa: Y015
 
 @_typing.final
 class GetAdmissionResponse(_message.Message):
@@ -89,19 +159,29 @@ class GetAdmissionResponse(_message.Message):
 
     NUMBER_FIELD_NUMBER: _builtins.int
     INCARNATION_FIELD_NUMBER: _builtins.int
+    DISK_VERSION_FIELD_NUMBER: _builtins.int
+    POOL_IS_NEW_FIELD_NUMBER: _builtins.int
     number: _builtins.int
     """Counts the admissions of this partition; 0 when there was none."""
     incarnation: _builtins.int
     """Lowest incarnation that is admitted."""
+    pool_is_new: _builtins.bool
+    """Whether the partition has never seen the pool activated. Set only in response to a report."""
+    @_builtins.property
+    def disk_version(self) -> Global___DiskVersion:
+        """The highest version that the agent has reported. Set only in response to a report."""
+
     def __init__(
         self,
         *,
         number: _builtins.int = ...,
         incarnation: _builtins.int = ...,
+        disk_version: Global___DiskVersion | None = ...,
+        pool_is_new: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["disk_version", b"disk_version"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["incarnation", b"incarnation", "number", b"number"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["disk_version", b"disk_version", "incarnation", b"incarnation", "number", b"number", "pool_is_new", b"pool_is_new"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -180,6 +180,9 @@ class GetPartitionStatusResponse(_message.Message):
     HARDENING_FIELD_NUMBER: _builtins.int
     CEREMONY_CHILD_HARDENING_FIELD_NUMBER: _builtins.int
     HALF_REPLACED_FIELD_NUMBER: _builtins.int
+    SAVED_SEQUENCE_FIELD_NUMBER: _builtins.int
+    LOST_DISKS_FIELD_NUMBER: _builtins.int
+    OUTVOTED_FIELD_NUMBER: _builtins.int
     TESTING_FIELD_NUMBER: _builtins.int
     CLOCK_OFFSET_SECONDS_FIELD_NUMBER: _builtins.int
     ACTIVE_FAULTS_FIELD_NUMBER: _builtins.int
@@ -232,6 +235,10 @@ class GetPartitionStatusResponse(_message.Message):
     """Audit records that could not be written since the start."""
     audit_failure: _builtins.str
     """Why the audit log cannot be written or is not being cosigned; empty if it is healthy."""
+    saved_sequence: _builtins.int
+    """The last transaction that this partition has saved on its disk. It is reported in every state, and is
+    not authenticated.
+    """
     testing: _builtins.bool
     """Whether the pool offers the test controls. While the partition lacks the pool's keys, this is the value
     in its settings, which takes effect at activation.
@@ -259,6 +266,14 @@ class GetPartitionStatusResponse(_message.Message):
         """Indices of partitions whose replacement was admitted but has not been seen yet, as far as this partition
         knows.
         """
+
+    @_builtins.property
+    def lost_disks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Indices of the other partitions whose node agents report an empty disk, or an older copy of one."""
+
+    @_builtins.property
+    def outvoted(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Indices of partitions in whose absence such an older copy has voted. The store may lack their writes."""
 
     def __init__(
         self,
@@ -291,6 +306,9 @@ class GetPartitionStatusResponse(_message.Message):
         hardening: _abc.Iterable[Global___HardeningMeasure.ValueType] | None = ...,
         ceremony_child_hardening: _abc.Iterable[Global___HardeningMeasure.ValueType] | None = ...,
         half_replaced: _abc.Iterable[_builtins.int] | None = ...,
+        saved_sequence: _builtins.int = ...,
+        lost_disks: _abc.Iterable[_builtins.int] | None = ...,
+        outvoted: _abc.Iterable[_builtins.int] | None = ...,
         testing: _builtins.bool = ...,
         clock_offset_seconds: _builtins.int = ...,
         active_faults: _builtins.int = ...,
@@ -298,7 +316,7 @@ class GetPartitionStatusResponse(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_fault_cause", b"_fault_cause", "fault_cause", b"fault_cause"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_fault_cause", b"_fault_cause", "accepted_shares", b"accepted_shares", "active_faults", b"active_faults", "applied_sequence", b"applied_sequence", "audit_cosignatures", b"audit_cosignatures", "audit_failure", b"audit_failure", "audit_lost_records", b"audit_lost_records", "audit_notes", b"audit_notes", "audit_records", b"audit_records", "ceremony_child_hardening", b"ceremony_child_hardening", "clock_offset_seconds", b"clock_offset_seconds", "fault_cause", b"fault_cause", "fresh", b"fresh", "half_replaced", b"half_replaced", "hardening", b"hardening", "head_digest_prefix", b"head_digest_prefix", "incarnation", b"incarnation", "key_count", b"key_count", "lease_remaining_ms", b"lease_remaining_ms", "partition_index", b"partition_index", "pool_id", b"pool_id", "recovery_path", b"recovery_path", "required", b"required", "sealing", b"sealing", "secret_memory", b"secret_memory", "state", b"state", "state_cause", b"state_cause", "state_reason", b"state_reason", "store_full", b"store_full", "store_version", b"store_version", "strict_rules", b"strict_rules", "testing", b"testing", "unreadable_versions", b"unreadable_versions"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_fault_cause", b"_fault_cause", "accepted_shares", b"accepted_shares", "active_faults", b"active_faults", "applied_sequence", b"applied_sequence", "audit_cosignatures", b"audit_cosignatures", "audit_failure", b"audit_failure", "audit_lost_records", b"audit_lost_records", "audit_notes", b"audit_notes", "audit_records", b"audit_records", "ceremony_child_hardening", b"ceremony_child_hardening", "clock_offset_seconds", b"clock_offset_seconds", "fault_cause", b"fault_cause", "fresh", b"fresh", "half_replaced", b"half_replaced", "hardening", b"hardening", "head_digest_prefix", b"head_digest_prefix", "incarnation", b"incarnation", "key_count", b"key_count", "lease_remaining_ms", b"lease_remaining_ms", "lost_disks", b"lost_disks", "outvoted", b"outvoted", "partition_index", b"partition_index", "pool_id", b"pool_id", "recovery_path", b"recovery_path", "required", b"required", "saved_sequence", b"saved_sequence", "sealing", b"sealing", "secret_memory", b"secret_memory", "state", b"state", "state_cause", b"state_cause", "state_reason", b"state_reason", "store_full", b"store_full", "store_version", b"store_version", "strict_rules", b"strict_rules", "testing", b"testing", "unreadable_versions", b"unreadable_versions"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__fault_cause: _TypeAlias = _typing.Literal["fault_cause"]  # noqa: Y015
     _WhichOneofArgType__fault_cause: _TypeAlias = _typing.Literal["_fault_cause", b"_fault_cause"]  # noqa: Y015

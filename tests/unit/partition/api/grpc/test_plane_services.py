@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -15,10 +16,12 @@ from typing import Any
 import pytest
 
 from hsm_pool import errors
+from hsm_pool.common.disk_reports import DiskReport
 from hsm_pool.partition.api.grpc import plane_services
 from hsm_pool.partition.api.grpc.enclave_service import EnclaveService
 from hsm_pool.partition.api.grpc.plane_services import NodeService, PeerService
 from hsm_pool.partition.audit.record import Operation
+from hsm_pool.partition.core.cluster import membership
 from hsm_pool.partition.core.model import POOL, Admission, PoolRecord
 from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.firmware.failures import Failure
@@ -83,6 +86,7 @@ class Partition:
         self.firmware = SimpleNamespace(
             refresh=lambda: None, note_restart=lambda: None, confirmed=True, failure=Failure.UNSPECIFIED
         )
+        self.peer_disks = SimpleNamespace(recent=dict)
         self.faults = SimpleNamespace(fault=None)
         self.key_provider = SimpleNamespace(begin=lambda: b"nonce", give=self.give)
         self.on_giving: Callable[[], None] = lambda: None
@@ -168,6 +172,17 @@ def test_floor_counts_partitions_that_report_themselves_as_serving(
     assert command.serving == {1, 2}
     assert command.index == (1 if verb == "Heal" else 0)
     assert commands.service.GetStatus(enclave_pb2.GetStatusRequest(), CALL).serving_count == 1
+
+
+@pytest.mark.parametrize(("used", "number"), [(0, 2), (1, 2), (2, 3)])
+def test_a_replacement_that_lost_its_disk_before_it_was_seen_gets_a_new_admission(commands, used, number):
+    partition = commands.partition
+    partition.core.apply({POOL: PoolRecord(admissions={1: Admission(2, 2**21, 0, ready=True)})})
+    partition.peer_disks.recent = lambda: {1: DiskReport(used_admission=used)}
+    commands.send("Heal", index=1)
+    command = replace(partition.submitted[0], serving=frozenset({0, 2}))
+    partition.core.apply(membership.apply(command, partition.core))
+    assert partition.core.pool().admissions[1].number == number
 
 
 def test_one_command_is_obeyed_at_a_time(commands: Commands) -> None:

@@ -1,0 +1,145 @@
+"""Collects the other nodes' evidence about this node's disk, from which ``StoreDisk`` decides."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import threading
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final
+
+import grpc
+
+from hsm_pool.common import inner_channels, logs, process_environment
+from hsm_pool.common.disk_reports import DiskReport, DiskVersion, PeerView
+from hsm_pool.common.settings import NodeSettings, StoreMemberSettings
+from hsm_pool.limits import PARTITIONS
+from hsm_pool.node.etcd import membership, store_member
+from hsm_pool.node.etcd.membership import Membership
+from hsm_pool.node.etcd.store_disk import StoreDisk
+from hsm_pool.node.supervision import processes
+from mhsm.node.v1 import node_pb2, node_pb2_grpc
+
+_log = logs.ProblemLogger()
+_ROUND_SECONDS: Final = 1.0
+_CALL_SECONDS: Final = 2.0
+_QUERY_SECONDS: Final = 20.0 * process_environment.timeout_factor()
+_OPTIONS: Final = (
+    ("grpc.initial_reconnect_backoff_ms", 200),
+    ("grpc.max_reconnect_backoff_ms", 500),
+    ("grpc.use_local_subchannel_pool", 1),
+    ("grpc.http2.bdp_probe", 0),
+)
+
+
+def query_membership(
+    member: StoreMemberSettings | None, endpoints: Sequence[str], run_as: processes.RunAs | None
+) -> Membership:
+    """Ask the other two etcd members, at ``endpoints``. This takes up to several seconds."""
+    if member is None:
+        return Membership.ADDED  # the pool does not manage the members of an external cluster
+    if not store_member.other_members_listen(member, _CALL_SECONDS):
+        return Membership.NO_MAJORITY
+    try:
+        result = subprocess.run(
+            processes.with_parent_death_signal(membership.command(member, endpoints), run_as),
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            env=processes.minimal_environment(),
+            timeout=_QUERY_SECONDS,
+            text=True,
+            check=True,
+        )
+        return Membership(result.stdout.strip())
+    except (OSError, ValueError, subprocess.SubprocessError) as error:
+        _log.warning("cannot query the store's membership", kind=type(error).__name__)
+        return Membership.NO_MAJORITY
+
+
+class DiskWatch:
+    """Runs a thread that reports the disk's changes to the other partitions.
+
+    ``reader`` becomes readable when the disk's member may start, or when the disk is found to be lost.
+    """
+
+    def __init__(self, settings: NodeSettings, disk: StoreDisk, query: Callable[[], Membership]) -> None:
+        self._disk = disk
+        self._query = query
+        credentials = inner_channels.credentials(settings.identity)
+        peers = (index for index in range(PARTITIONS) if index != settings.index)
+        self._channels = {
+            peer: inner_channels.open_channel(endpoint, credentials, _OPTIONS)
+            for peer, endpoint in zip(peers, settings.peer_node_endpoints, strict=False)
+        }
+        self._delivered = dict.fromkeys(self._channels, DiskReport())
+        self._stopping = threading.Event()
+        self.reader = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        self._thread = threading.Thread(target=self._run, name="disk", daemon=True)
+        self._thread.start()
+
+    def take_change(self) -> bool:
+        try:
+            return os.eventfd_read(self.reader) > 0
+        except BlockingIOError:
+            return False
+
+    def close(self) -> None:
+        self._stopping.set()
+        for channel in self._channels.values():
+            channel.close()
+        self._thread.join()
+        os.close(self.reader)
+
+    def _run(self) -> None:
+        disk = self._disk
+        while not self._stopping.is_set():
+            before = (disk.allowed, disk.lost)
+            disk.count_change()
+            reports = {peer: disk.report_for(peer) for peer in self._channels}
+            due = {peer: report for peer, report in reports.items() if self._is_due(peer, report)}
+            disk.observe_peers(due, self._send(due))
+            if disk.needs_consent and not self._stopping.is_set():
+                admission = disk.admission
+                disk.observe_membership(admission, self._query())
+            if (disk.allowed, disk.lost) == before:
+                self._stopping.wait(_ROUND_SECONDS)
+            else:
+                os.eventfd_write(self.reader, 1)
+
+    def _is_due(self, peer: int, report: DiskReport) -> bool:
+        # A partition keeps everything but the version only for a few seconds.
+        is_repeated = report.lost or report.used_admission > 0
+        return is_repeated or self._disk.awaits(peer) or report != self._delivered[peer]
+
+    def _send(self, reports: Mapping[int, DiskReport]) -> dict[int, PeerView]:
+        try:
+            calls = {
+                peer: node_pb2_grpc.NodeServiceStub(self._channels[peer]).GetAdmission.future(
+                    _to_request(report), timeout=_CALL_SECONDS
+                )
+                for peer, report in reports.items()
+            }
+        except ValueError:  # the channels have just been closed
+            return {}
+        views = {}
+        for peer, call in calls.items():
+            try:
+                response = call.result()
+            except (grpc.RpcError, grpc.FutureCancelledError):
+                continue
+            self._delivered[peer] = reports[peer]
+            version = None
+            if response.HasField("disk_version"):
+                version = DiskVersion(response.disk_version.admission, response.disk_version.counter)
+            views[peer] = PeerView(version, has_data=not response.pool_is_new)
+        return views
+
+
+def _to_request(report: DiskReport) -> node_pb2.GetAdmissionRequest:
+    disk = node_pb2.DiskReport(
+        version=node_pb2.DiskVersion(admission=report.version.admission, counter=report.version.counter),
+        lost=report.lost,
+        used_admission=report.used_admission,
+        newest_partition=report.newest_partition,
+    )
+    return node_pb2.GetAdmissionRequest(disk=disk)
