@@ -8,10 +8,11 @@ from pathlib import Path
 
 import pytest
 
+from hsm_pool.client.connection import load_connection
 from hsm_pool.client.pool import Pool
-from hsm_pool.node.provisioning.ports import free_ports
+from tests.support.loopback_machines import ALL, LoopbackMachines, copy, creation
 from tests.support.running_pool import until
-from tests.upgrade.released import CURRENT, WITH_VAULTS, Program, Release
+from tests.upgrade.released import CURRENT, VERSION_1_4, WITH_VAULTS, Program, Release
 from tests.upgrade.rest_content import Application
 from tests.upgrade.stored_pool import ACTIVATION
 
@@ -19,7 +20,6 @@ pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full, pytest.mark.
 
 MACHINES = [f"--data-dir hsm/machine-{index}" for index in range(3)]
 OPERATOR = "--data-dir hsm/operator"
-PORTS = 12
 
 
 def start(program: Program, home: Path, state: str) -> None:
@@ -34,10 +34,8 @@ def start(program: Program, home: Path, state: str) -> None:
 
 def test_a_three_machine_pool_is_upgraded(program_of: Callable[[Release], Program], tmp_path: Path) -> None:
     released = program_of(WITH_VAULTS)
-    addresses = " ".join(f"--address 127.0.0.{number}" for number in (1, 2, 3))
-    create = f"mhsm machines create {addresses} --first-port {free_ports(PORTS)[0]} --output-dir hsm"
     down = [f"mhsm down {machine}" for machine in MACHINES]
-    released.commands(create, "mhsm officers make --output-dir officers", home=tmp_path)
+    released.commands(*creation(), home=tmp_path)
     (tmp_path / "value").write_text("stored before")
     try:
         start(released, tmp_path, "PROVISIONED")
@@ -64,3 +62,52 @@ def test_a_three_machine_pool_is_upgraded(program_of: Callable[[Release], Progra
         assert (status, secret.get("value")) == (200, "stored before")
     finally:
         CURRENT.commands(*down, home=tmp_path)
+
+
+@pytest.mark.parametrize("source", ["identity", "image", "identity-with-old-firmware"])
+def test_a_pool_of_1_4_is_upgraded_one_machine_at_a_time_and_rejects_old_copies(program_of, tmp_path, source):
+    """G1: copies that were made before the upgrade carry no evidence that the node has run."""
+    released = program_of(VERSION_1_4)
+    is_patched = source == "identity-with-old-firmware"
+    repository = "--repository repository --keys keys"
+    released.commands(
+        "mhsm firmware new-repository --output repository --keys-output keys",
+        *creation("--firmware-repository repository" if is_patched else ""),
+        home=tmp_path,
+    )
+    with LoopbackMachines(tmp_path) as machines:
+        machines.running.update(ALL)
+        start(released, tmp_path, "PROVISIONED")
+        released.commands(*(f"{line} {OPERATOR}" for line in ACTIVATION), home=tmp_path)
+        machines.await_states("SERVING")
+        if is_patched:
+            released.commands(
+                "mhsm firmware build --version 1 --output 1.zip",
+                f"mhsm firmware publish {repository} --image 1.zip",
+                f"mhsm-fabric patch 1 {MACHINES[0]}",
+                home=tmp_path,
+            )
+        for index in ALL:
+            machines.run(f"mhsm down {MACHINES[index]}")
+            if index == 0:
+                machines.copy_identity(0, tmp_path / "identity")
+                copy(machines.directory(0), tmp_path / "image")
+            with machines.client() as client:
+                client.create_key(f"during-{index}", key_type="EC", curve="P-256")
+            machines.up(index)
+            machines.await_states("SERVING")
+        if source == "image":
+            machines.await_witness(0, 2, tmp_path / "image")
+
+        machines.lose_power_while_lagging(2)
+        copy(tmp_path / source.partition("-")[0], machines.directory(0))
+        with machines.checking_writes():
+            machines.up(0)
+            # Old firmware cannot tell this command that the machine waits for another one.
+            machines.running.add(2)
+            machines.run(f"mhsm up --start-timeout 15 {MACHINES[2]}", codes=(0, 5))
+            until(lambda: load_connection(machines.directory(0)).partitions[0].store_disk_lost, 60, "lost")
+            machines.up(1)
+            machines.follow_remedies()
+        with machines.client(0) as client:
+            assert len(list(client.list_keys())) == 5

@@ -1,0 +1,213 @@
+"""A three-machine pool on three loopback addresses, operated with the commands of machines.md."""
+
+from __future__ import annotations
+
+import json
+import os
+import shlex
+import shutil
+import signal
+import subprocess
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+
+import pytest
+
+from hsm_pool.cli.common.exit_codes import UNREACHABLE
+from hsm_pool.client.connection import load_connection
+from hsm_pool.client.pool import Pool
+from hsm_pool.errors import KeyNotFound, KeyNotUsable, MHSMError
+from hsm_pool.node.provisioning import ports
+from mhsm.keys.v1 import keys_pb2
+from tests.support import forked_cli
+from tests.support.running_pool import RetryingPool, until
+from tests.upgrade.stored_pool import ACTIVATION, share
+
+ALL = (0, 1, 2)
+_PORTS = 12
+_IDENTITY = ("pool.json", "pki", "clients", "fabric", "token-issuer")
+_NODE_IDENTITY = ("pki", "platform", "owner", "node.json", "partition.json", "firmware/root.json")
+
+
+def creation(*options):
+    """Return the commands that create the pool's directories and its officers."""
+    addresses = " ".join(f"--address 127.0.0.{index + 1}" for index in ALL)
+    port = ports.free_ports(_PORTS)[0]
+    create = f"mhsm machines create {addresses} --first-port {port} --output-dir hsm {' '.join(options)}"
+    return create, "mhsm officers make --output-dir officers"
+
+
+def copy(source, target):
+    shutil.rmtree(target, ignore_errors=True)
+    subprocess.run(["cp", "-a", "--sparse=always", source, target], check=True)
+
+
+class LoopbackMachines:
+    """The pool in ``home/hsm``. As a context manager, it switches all machines off at the end."""
+
+    def __init__(self, home):
+        self.home = home
+        self.operator = home / "hsm/operator"
+        self.running = set()
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        self.power_off(*self.running)
+
+    def directory(self, index):
+        return self.home / f"hsm/machine-{index}"
+
+    def run(self, line, codes=(0,)):
+        done = forked_cli.run(shlex.split(line)[1:], self.home, fork=True)
+        assert done.returncode in codes, done
+        return done
+
+    def use(self, *lines):
+        for line in lines:
+            self.run(f"{line} --data-dir {self.operator}")
+
+    def fabric(self, line):
+        """Run a command of the controller on the first machine, and confirm it."""
+        words = [*shlex.split(line)[1:], "--data-dir", self.directory(0)]
+        if words[0] == "replace":
+            words.append("--yes")
+        command = [sys.executable, "-m", "fabric_controller", *words]
+        return subprocess.run(command, capture_output=True, text=True, timeout=300, check=False)
+
+    def create(self, *options):
+        for line in creation(*options):
+            self.run(line)
+
+    def activate(self):
+        self.await_states("PROVISIONED")
+        self.use(*ACTIVATION)
+        self.await_states("SERVING")
+
+    def up(self, *indexes):
+        """Start machines at the same time."""
+        self.running.update(indexes)
+        lines = [f"mhsm up --data-dir {self.directory(index)}" for index in indexes]
+        with ThreadPoolExecutor() as executor:
+            started = list(executor.map(lambda line: self.run(line, (0, UNREACHABLE)), lines))
+        assert not [done for done in started if "is not ready after" in done.stderr]
+        return started
+
+    def power_off(self, *indexes):
+        for index in indexes:  # the other processes die with the supervisor
+            os.kill(load_connection(self.directory(index)).supervisor_process_id, signal.SIGKILL)
+            self.running.discard(index)
+        endpoints = [each for index in indexes for each in ports.endpoints_in(self.directory(index))]
+        until(lambda: not ports.first_taken(endpoints), 30, "the processes have exited")
+
+    def copy_identity(self, index, target):
+        names = (*_IDENTITY, *(f"nodes/{index}/{name}" for name in _NODE_IDENTITY))
+        existing = [name for name in names if (self.directory(index) / name).exists()]
+        target.mkdir()
+        subprocess.run(["cp", "-a", "--parents", *existing, target], cwd=self.directory(index), check=True)
+
+    def status(self, options=""):
+        return self.run(f"mhsm status {options} --data-dir {self.operator}", (0, 3, UNREACHABLE))
+
+    def rows(self):
+        return json.loads(self.status("--json").stdout)["partitions"]
+
+    def await_states(self, state, indexes=None):
+        def reached():
+            rows = [row for row in self.rows() if row["index"] in (indexes or self.running)]
+            return all(row["state"] == state and row["fresh"] == (state == "SERVING") for row in rows)
+
+        until(reached, 90, lambda: f"{state}: {self.status()}")
+
+    def await_witness(self, index, witness, image):
+        """Wait until one machine knows that an image of another machine's disk is outdated."""
+        record = json.loads((image / f"nodes/{index}/store-member.json").read_text())
+        version = [record["admission"], record.get("counter", 0)]
+        file = self.directory(witness) / f"nodes/{witness}/partition/peer-disks.json"
+        until(
+            lambda: file.exists() and json.loads(file.read_text()).get(str(index), []) > version,
+            30,
+            "a report",
+        )
+
+    def follow_remedies(self, indexes=ALL):
+        """Run the commands that the status prints until these partitions serve from intact disks.
+
+        Return the controller's commands among them.
+        """
+        commands = {}
+
+        def is_repaired():
+            rows = [row for row in self.rows() if row["index"] in indexes]
+            if all(row["fresh"] and not row["store_disk_lost"] for row in rows):
+                return True
+            for line in self.status().stderr.splitlines():
+                command = line.removeprefix("next: ")
+                if command.startswith("mhsm-fabric"):
+                    assert "--data-dir" not in command, "the controller cannot use the operator's directory"
+                    commands[command] = self.fabric(command)
+                elif command.startswith("mhsm security-domain init-recovery"):
+                    (self.home / "attempt.json").unlink(missing_ok=True)
+                    self.run(command)
+                    self.use(share("attempt.json", 1), share("attempt.json", 2))
+            return False
+
+        until(is_repaired, 180, lambda: f"a repair: {self.status()} {commands}")
+        return list(commands)
+
+    def replace(self, index):
+        for line in (f"mhsm-fabric drain {index}", f"mhsm-fabric replace {index}"):
+            until(lambda line=line: self.fabric(line).returncode == 0, 90, line)
+        self.await_states("SERVING")
+
+    def client(self, partition=None):
+        return RetryingPool(load_connection(self.operator), partition=partition)
+
+    def lose_power_while_lagging(self, lagging):
+        """While one machine is off, create the key "new" and disable "revoked". Then switch all off."""
+        with self.client() as client:
+            client.create_key("revoked", key_type="EC", curve="P-256")
+            self.power_off(lagging)
+            self.await_states("SERVING")
+            client.create_key("new", key_type="EC", curve="P-256")
+            client.update_key("keys/revoked", key_attributes=keys_pb2.KeyAttributes(enabled=False))
+        self.power_off(*self.running)
+
+    @contextmanager
+    def checking_writes(self):
+        """Assert that no partition contradicts those two writes, and that each confirms them at the end."""
+        violations = []
+        stopping = threading.Event()
+
+        def watch(index):
+            with Pool.connect(self.operator, partition=index, timeout_seconds=1.0) as pool:
+                while not stopping.wait(0.1):
+                    try:
+                        pool.get_key("keys/new")
+                    except KeyNotFound:
+                        violations.append(f"partition {index} has lost an acknowledged key")
+                    except MHSMError:
+                        continue
+                    with suppress(MHSMError):
+                        pool.sign("keys/revoked", "ES256", bytes(32))
+                        violations.append(f"partition {index} signed with a disabled key")
+
+        with ThreadPoolExecutor() as executor:
+            watchers = executor.map(watch, ALL)
+            try:
+                yield
+            finally:
+                stopping.set()
+                list(watchers)
+                assert not set(violations)
+        for index in ALL:
+            self.assert_writes_hold(index)
+
+    def assert_writes_hold(self, index):
+        with self.client(index) as client:
+            client.sign("keys/new", "ES256", bytes(32))
+            with pytest.raises(KeyNotUsable):
+                client.sign("keys/revoked", "ES256", bytes(32))
