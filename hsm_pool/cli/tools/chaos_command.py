@@ -41,6 +41,7 @@ _RANDOM_OPTIONS: Final = (
     "seed",
     "data_dir",
     "hosts",
+    "overlap",
     "judge",
 )
 _EXIT_CODES: Final = {"valid": 0, "invalid": FAILED, "unknown": UNKNOWN}
@@ -174,6 +175,12 @@ def _split_names(given: tuple[str, ...]) -> tuple[str, ...]:
 @click.option(
     "--hosts", is_flag=True, help="Run the temporary pool on three simulated hosts with separate networks."
 )
+@click.option(
+    "--overlap",
+    is_flag=True,
+    help="Start a second fault during each fault or the recovery from it. By default, use all faults and "
+    "also check the validity dates of keys.",
+)
 @cloud_options.temporary_name_option
 @cloud_options.seed_file_option
 @click.option(
@@ -212,6 +219,7 @@ def chaos(
     seed: int | None,
     data_dir: Path | None,
     hosts: bool,
+    overlap: bool,
     name: str | None,
     seed_file: Path | None,
     principal: str,
@@ -230,7 +238,15 @@ def chaos(
     """
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # connections break here; before the first use of gRPC
     from hsm_pool.tools.chaos.hosts import NoHosts
-    from hsm_pool.tools.chaos.plan import DEFAULT_FAULTS, DEFAULT_WORKLOADS, REGION_FAULTS, Plan, PlanRefused
+    from hsm_pool.tools.chaos.plan import (
+        ALL,
+        DEFAULT_FAULTS,
+        DEFAULT_WORKLOADS,
+        OVERLAP_WORKLOADS,
+        REGION_FAULTS,
+        Plan,
+        PlanRefused,
+    )
 
     if (listed or judge) and any((name, seed_file, principal, isolate, allowed_hosts)):
         raise click.UsageError(
@@ -243,11 +259,12 @@ def chaos(
     if judge:
         _judge(judge, as_json=as_json)
         return
-    wanted = _split_names(faults) or DEFAULT_FAULTS
+    wanted = _split_names(faults) or ((ALL,) if overlap else DEFAULT_FAULTS)
     run_seed = random.SystemRandom().randrange(2**31) if seed is None else seed
-    clients = _split_names(workloads) or (() if program else DEFAULT_WORKLOADS)
+    built_in = OVERLAP_WORKLOADS if overlap else DEFAULT_WORKLOADS
+    clients = _split_names(workloads) or (() if program else built_in)
     clients += ("program",) if program and "program" not in clients else ()
-    if "regions" in clients and not _split_names(faults):
+    if "regions" in clients and not (_split_names(faults) or overlap):
         wanted = (*REGION_FAULTS, *wanted)
     named = () if sweep or service or wanted == ("none",) else wanted
     try:
@@ -260,6 +277,7 @@ def chaos(
             seed=run_seed,
             program=program,
             hosts=hosts,
+            overlap=overlap,
             idle_seconds=idle,
             name=name or "",
             seed_file=seed_file,

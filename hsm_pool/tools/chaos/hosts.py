@@ -91,7 +91,9 @@ class Hosts:
 
     def __init__(self) -> None:
         self._namespaces: dict[int, _Namespaces] = {}
-        self._relays: list[subprocess.Popen[bytes]] = []
+        self.relays: list[subprocess.Popen[bytes]] = []
+        self._detours: dict[tuple[int, int], str] = {}
+        """The MAC address of the relay on each faulty link. The fault outlasts a restart of either host."""
         self._relay_numbers = itertools.count(_FIRST_RELAY)
 
     @property
@@ -127,6 +129,7 @@ class Hosts:
 
     def processes(self, host: int) -> dict[int, int]:
         """Map the PID of each running daemon process on a host to its PID as the calling process sees it."""
+        namespaces = self._namespaces.get(host)
         children: defaultdict[int, list[int]] = defaultdict(list)
         nested_ids: dict[int, list[bytes]] = {}
         for process_id, status in process_files("status").items():
@@ -134,10 +137,12 @@ class Hosts:
             if fields[b"State:"][0] != b"Z":
                 children[int(fields[b"PPid:"][0])].append(process_id)
                 nested_ids[process_id] = fields[b"NSpid:"]
+        if namespaces is None or namespaces.process_id not in nested_ids:  # the host is off
+            return {}
         # A sandboxed process has further PIDs, in namespaces below that of the host.
-        level = len(nested_ids[self.process_id(host)]) - 1
+        level = len(nested_ids[namespaces.process_id]) - 1
         found = {}
-        pending = children[self.process_id(host)]
+        pending = children[namespaces.process_id]
         while pending:
             process_id = pending.pop()
             found[int(nested_ids[process_id][level])] = process_id
@@ -168,21 +173,27 @@ class Hosts:
         """Corrupt one in ``one_in`` TCP payloads, keeping their checksums valid, until :meth:`heal`."""
         self._route_through_relay(sender, receiver, 0.0, one_in)
 
-    def has_affected_traffic(self) -> bool:
-        """Return whether a frame was dropped, delayed or corrupted since the last :meth:`heal`."""
+    def has_affected_traffic(self, only: Sequence[subprocess.Popen[bytes]] = ()) -> bool:
+        """Return whether a frame was dropped, delayed or corrupted since the last :meth:`heal`.
+
+        ``only`` selects some of the ``relays``.
+        """
         outputs = select.poll()
-        for started in self._relays:
+        for started in self.relays:
             assert started.stdout
-            outputs.register(started.stdout)
+            if started in only or not only:
+                outputs.register(started.stdout)
         return any(events & select.POLLIN for _, events in outputs.poll(0))
 
     def heal(self) -> None:
         """Restore all links."""
-        for sender in self._namespaces:
-            for receiver in self._namespaces:
-                if sender != receiver:
-                    self._join(sender, receiver)
+        while self._detours:
+            link, _ = self._detours.popitem()
+            self._join(*link)
         self._end_relays()
+
+    def is_on(self, host: int) -> bool:
+        return host in self._namespaces
 
     def power_off(self, host: int) -> None:
         """Kill every process of a simulated host at once. The host's files are kept."""
@@ -206,15 +217,17 @@ class Hosts:
             self._join(other, host)
 
     def _join(self, sender: int, receiver: int) -> None:
-        self._route(sender, receiver, _hardware_address(receiver))
+        if self.is_on(sender):
+            self._route(sender, receiver, self._detours.get((sender, receiver), _hardware_address(receiver)))
 
     def _route_through_relay(
         self, sender: int, receiver: int, late_seconds: float, one_in: int = 0, destination: str = ""
     ) -> None:
         own = _hardware_address(next(self._relay_numbers))
         words = [own, destination or _hardware_address(receiver), str(late_seconds), str(one_in)]
-        self._relays.append(_start(self.command(BRIDGE, [sys.executable, "-I", relay.__file__, *words])))
-        self._route(sender, receiver, own)
+        self.relays.append(_start(self.command(BRIDGE, [sys.executable, "-I", relay.__file__, *words])))
+        self._detours[sender, receiver] = own
+        self._join(sender, receiver)
 
     def _route(self, sender: int, receiver: int, hardware_address: str) -> None:
         """Make the sender use ``hardware_address`` as the receiver's MAC address, overriding ARP."""
@@ -234,8 +247,8 @@ class Hosts:
         _run(["nsenter", target, "--net", "--", "ip", *words.split()])
 
     def _end_relays(self) -> None:
-        while self._relays:
-            _end(self._relays.pop())
+        while self.relays:
+            _end(self.relays.pop())
 
     def _end(self) -> None:
         self._end_relays()

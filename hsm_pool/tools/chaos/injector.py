@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from typing import Final
 
 from hsm_pool.client import real_clock
-from hsm_pool.tools.chaos.faults.fault import Fault, not_injected
+from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault, not_injected
 from hsm_pool.tools.chaos.result import FaultRecord
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
 
@@ -46,15 +46,15 @@ class FaultInjector:
     def _next(self) -> Fault:
         """Return the next fault in a random order, skipping faults whose prerequisites are not met now.
 
-        If no fault can be injected, return one that only records the reason.
+        If no fault can be injected, return any.
         """
         for _ in range(len(self._order) + len(self._faults)):  # the rest of this order, and a whole new one
             if not self._order:
                 self._order = self._rng.sample(self._faults, len(self._faults))
             fault = self._order.pop()
-            if not (why := fault.missing(self._pool)):
-                return fault
-        return Fault(fault.name, fault.description, lambda *_: not_injected(why))
+            if not fault.missing(self._pool):
+                break
+        return fault
 
     def inject(self) -> FaultRecord:
         """Inject and revert the next fault, then wait for the pool to recover, or raise RecoveryTimeout."""
@@ -71,25 +71,34 @@ class FaultInjector:
         random time after the block ends, and is then reverted. If the fault's effect was not observed by
         then, its record has no victims.
         """
-        fault = self._next()
+        active, record = self._begin(self._next(), self._rng)
+        is_observed = False
+        try:
+            yield record
+            if active.lasts:
+                self._stop.wait(self._rng.uniform(*_DURATION_SECONDS))
+            is_observed = active.was_observed()
+        finally:
+            self._revert(active, record, is_observed=is_observed)
+            if active.repair:
+                active.repair()
+        record.ended = self._now()
+
+    def _begin(self, fault: Fault, rng: random.Random) -> tuple[ActiveFault, FaultRecord]:
         began = self._now()
-        active = fault.inject(self._pool, self._rng)
+        why = fault.missing(self._pool)
+        active = not_injected(why) if why else fault.inject(self._pool, rng)
         record = FaultRecord(fault.name, active.victims, began)
         if not active.was_injected:
             record.discount(active.victims)
         self.injected.append(record)
-        is_observed = False
-        try:
-            yield record
-            if active.revert:
-                self._stop.wait(self._rng.uniform(*_DURATION_SECONDS))
-            is_observed = active.was_observed()
-        finally:
-            if record.had_victims and not is_observed:
-                record.discount(f"no effect was observed ({active.victims})")
-            if active.revert:
-                active.revert()
-        record.ended = self._now()
+        return active, record
+
+    def _revert(self, active: ActiveFault, record: FaultRecord, *, is_observed: bool) -> None:
+        if record.had_victims and not is_observed:
+            record.discount(f"no effect was observed ({active.victims})")
+        if active.revert:
+            active.revert()
 
     def wait_for_recovery(self, record: FaultRecord) -> None:
         """Wait for the pool to recover from a fault that has ended, or raise RecoveryTimeout."""

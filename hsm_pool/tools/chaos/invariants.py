@@ -7,7 +7,11 @@ no file contains key material.
 from __future__ import annotations
 
 import contextlib
+import itertools
+import json
 import os
+import subprocess
+import sys
 import time
 from collections import Counter
 from collections.abc import Sequence
@@ -29,6 +33,18 @@ _KNOWN_KEY: Final = "chaos-known"
 _CONVERGENCE_SECONDS: Final = 30.0
 _SECRET_FILES: Final = (".key",)
 """Suffixes of TLS identity files, which legitimately hold private keys and are not scanned."""
+
+
+def _known_losses(pool: PoolUnderTest) -> list[str]:
+    """Return the options of ``mhsm audit verify`` that acknowledge the logs that the run destroyed."""
+    if not pool.lost_logs:
+        return []
+    command = [sys.executable, "-P", "-m", "hsm_pool.cli", "audit", "verify", "--json"]
+    done = subprocess.run([*command, f"--data-dir={pool.directory}"], capture_output=True, check=False)
+    # A log that was destroyed before its first checkpoint is not missed, and must not be named.
+    missed = json.loads(done.stdout or "{}").get("lost_logs", [])
+    destroyed = {index for index, _ in pool.lost_logs}
+    return [f"--known-lost={log['log']}" for log in missed if log["partition"] in destroyed]
 
 
 class Invariants:
@@ -75,7 +91,7 @@ class Invariants:
         """
         at = ("--data-dir", str(pool.directory))
         try:
-            mhsm("audit", "verify", *at)
+            mhsm("audit", "verify", *at, *_known_losses(pool))
         except RuntimeError as error:
             self._findings.add("broken invariant", str(error))
         local = (workload for workload in workloads if workload.context.pool.directory == pool.directory)
@@ -85,7 +101,9 @@ class Invariants:
             return
         for entry, refused in zip(pool.connection.partitions, writes.refused, strict=True):
             recorded = set()
-            for _, record in query.records_from(Path(entry.data_directory) / "audit", 0):
+            logs = [log for index, log in pool.lost_logs if index == entry.index]
+            logs.append(Path(entry.data_directory) / "audit")
+            for _, record in itertools.chain.from_iterable(query.records_from(log, 0) for log in logs):
                 is_relevant = b"KeyCreate" in record or b"KeyGet" in record
                 if is_relevant and (parsed := AuditRecord.parse_or_none(record)):
                     recorded.add((parsed.operation, parsed.object_id))

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from hsm_pool.tools.chaos.faults import FAULTS
+from hsm_pool.tools.chaos.faults.classes import CLASS_OF, DISK_LOSSES
 from hsm_pool.tools.chaos.faults.regions import REGIONS
 from hsm_pool.tools.chaos.workloads import WORKLOADS
 
@@ -30,6 +31,9 @@ DEFAULT_FAULTS: Final = (
     "pause-store-leader",
     "pause-node",
 )
+OVERLAP_WORKLOADS: Final = (*DEFAULT_WORKLOADS, "dates")
+_OVERLAP_FAULTS: Final = ("power-off-all", "lost-host", "drain-partition")
+"""``all`` includes these only with ``overlap``, so that a seed reproduces an earlier release's faults."""
 REGION_FAULTS: Final = tuple(fault.name for fault in REGIONS)
 
 ALL: Final = "all"
@@ -63,6 +67,8 @@ class Plan:
             ``mhsm run``.
         isolate: Whether the program runs in its own network, as with ``mhsm run --isolate``.
         allowed_hosts: Patterns of the other hosts that an isolated program may reach.
+        overlap: Whether faults come in pairs. The second begins while the first is active, or while the pool
+            recovers from it.
 
     Raises:
         PlanRefused: A name is unknown, a number is out of range, or an option does not apply.
@@ -82,6 +88,7 @@ class Plan:
     principal: str = ""
     isolate: bool = False
     allowed_hosts: tuple[str, ...] = ()
+    overlap: bool = False
 
     def __post_init__(self) -> None:
         _check_names("workload", self.workloads, WORKLOADS)
@@ -111,6 +118,19 @@ class Plan:
         if self.idle_seconds and not IDLE_SECONDS_MIN <= self.idle_seconds <= IDLE_SECONDS_MAX:
             allowed = f"{IDLE_SECONDS_MIN:.0f} to {IDLE_SECONDS_MAX:.0f}"
             raise PlanRefused(f"idle_seconds must be 0 or from {allowed}, got {self.idle_seconds:g}")
+        if self.overlap:
+            self._check_overlap()
+
+    def _check_overlap(self) -> None:
+        if self.needs_regions:
+            raise PlanRefused("--overlap needs a pool with one region")
+        for name in self.named_faults():
+            if name not in CLASS_OF:
+                raise PlanRefused(
+                    f"{name} affects all nodes at once and cannot overlap; use the faults of --hosts"
+                )
+        if set(self.faults) <= set(DISK_LOSSES):
+            raise PlanRefused("--overlap needs at least one fault that does not lose a disk")
 
     @property
     def needs_regions(self) -> bool:
@@ -119,7 +139,11 @@ class Plan:
 
     def named_faults(self) -> tuple[str, ...]:
         """Return the selected fault names, with ``all`` expanded."""
-        return tuple(FAULTS) if self.faults == (ALL,) else self.faults
+        if self.faults != (ALL,):
+            return self.faults
+        if self.overlap:
+            return tuple(CLASS_OF)
+        return tuple(name for name in FAULTS if name not in _OVERLAP_FAULTS)
 
     def pool_options(self) -> list[str]:
         """Return the options that are passed to ``mhsm up``."""
@@ -151,6 +175,7 @@ class Plan:
         names += [part for name in self.faults or ("none",) for part in ("--faults", name)]
         names += ["--program", self.program] if self.program else []
         names += ["--hosts"] if self.hosts else []
+        names += ["--overlap"] if self.overlap else []
         names += [*self.pool_options(), *self.program_options()]
         if pool:
             names.append(f"--data-dir={pool}")

@@ -49,6 +49,7 @@ def _fault_document(fault: FaultRecord) -> dict[str, Any]:
         "began_seconds": round(fault.began, 2),
         "ended_seconds": round(fault.ended, 2),
         "whole_seconds": round(fault.recovered, 2),
+        **({"overlaps": fault.overlap._asdict()} if fault.overlap else {}),
     }
 
 
@@ -180,7 +181,7 @@ def _fault_table(result: Result) -> str:
         rows.append(
             [
                 str(number),
-                fault.name,
+                fault.title,
                 fault.victims,
                 f"{began:.1f}",
                 *recovery,

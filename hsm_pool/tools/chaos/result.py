@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Mapping
+from collections import Counter
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final, Literal
+from typing import Any, Final, Literal, NamedTuple
 
 from hsm_pool.tools.chaos.checkers.linearizability import Verdict
+from hsm_pool.tools.chaos.faults.classes import CLASS_OF
 from hsm_pool.tools.chaos.observations import Observations, percentile
 from hsm_pool.tools.chaos.plan import Plan
 from hsm_pool.tools.chaos.workloads.program import FailedRun
@@ -21,11 +23,19 @@ _STATEFUL_WORKLOADS: Final = ("keys", "writes", "changes", "roles", "regions", *
 _CHECKED_BY: Final = {
     "acknowledged_writes_lost": {"writes", "events", "rest", "program", "regions", *_VAULT_WORKLOADS},
     "stale_operations": {*_STATEFUL_WORKLOADS},
-    "wrong_answers": {"writes", "cryptography", "certificates", "events", "rest", "backups"},
-    "unexpected_refusals": {"cryptography", "events", "rest", "backups", *_STATEFUL_WORKLOADS},
+    "wrong_answers": {"writes", "dates", "cryptography", "certificates", "events", "rest", "backups"},
+    "unexpected_refusals": {"dates", "cryptography", "events", "rest", "backups", *_STATEFUL_WORKLOADS},
     "failed_programs": {"program"},
 }
 """For each count of the report, the workloads that can raise it."""
+
+
+class Overlap(NamedTuple):
+    """The earlier fault that a fault overlaps."""
+
+    number: int
+    """Its number in the report, which counts from 1."""
+    during: Literal["fault", "recovery"]
 
 
 @dataclass(slots=True)
@@ -41,6 +51,15 @@ class FaultRecord:
     """When all partitions were serving again."""
     had_victims: bool = True
     """False if the fault could not be injected, or if it ended without an observed effect."""
+    overlap: Overlap | None = None
+
+    @property
+    def title(self) -> str:
+        """The fault's name, and which fault it overlaps."""
+        if not self.overlap:
+            return self.name
+        period = "during" if self.overlap.during == "fault" else "in the recovery from"
+        return f"{self.name} ({period} #{self.overlap.number})"
 
     def discount(self, reason: str) -> None:
         """Mark the fault as one without victims."""
@@ -138,6 +157,10 @@ class Result:
     arrivals: Arrivals | None = None
     """None if the run had no program, or ended before its requests could be counted."""
     failed_run: FailedRun | None = None
+    planned_pairs: list[tuple[str, str]] = field(default_factory=list)
+    """The ordered pairs of fault classes that could have overlapped."""
+    partition_memory_mib: dict[str, list[int]] = field(default_factory=dict)
+    """Each partition's private memory at the "start" and the "end" of a run with overlapping faults."""
 
     @property
     def faults_injected(self) -> int:
@@ -170,6 +193,10 @@ class Result:
             load = f"{self.details['program']['runs']:,} runs of the program"
         noun = "fault" if self.faults_injected == 1 else "faults"
         text = f"{load}, {self.faults_injected} {noun}"
+        if self.plan.overlap:
+            pairs = overlapping_pairs(self.faults)
+            covered = f"{len(pairs)} of {len(self.planned_pairs)} pairs of classes"
+            text += f" ({2 * pairs.total()} overlapping, in {covered})"
         if "idle_periods_asleep" in self.not_checked:
             return f"{text}, {len(self.idle_periods)} idle periods (sleep not checked)"
         if self.idle_periods:
@@ -221,6 +248,16 @@ class Result:
             }
         return fields
 
+    def _overlap_fields(self) -> dict[str, Any]:
+        if not self.plan.overlap:
+            return {}
+        pairs = overlapping_pairs(self.faults)
+        return {
+            "overlapping_faults": 2 * pairs.total(),
+            "class_pairs": {"+".join(pair): pairs[pair] for pair in self.planned_pairs},
+            "partition_memory_mib": self.partition_memory_mib,
+        }
+
     def as_document(self) -> dict[str, Any]:
         """Return the run's summary as a dict, which ``mhsm chaos --json`` prints as its last line."""
         seen = self.observations
@@ -230,6 +267,7 @@ class Result:
             "operations": self.operations,
             "faults": self.faults_injected,
             "faults_without_effect": len(self.faults) - self.faults_injected,
+            **self._overlap_fields(),
             "idle_periods": len(self.idle_periods),
             "idle_periods_asleep": self.periods_asleep,
             "acknowledged_writes_lost": self.findings.get("lost write", 0),
@@ -264,6 +302,16 @@ class Result:
             "skipped_faults": self.skipped,
             "files": self.files,
         }
+
+
+def overlapping_pairs(faults: Sequence[FaultRecord]) -> Counter[tuple[str, str]]:
+    """Count, by their classes, the pairs of faults that overlapped and that both had an effect."""
+    pairs = [(faults[fault.overlap.number - 1], fault) for fault in faults if fault.overlap]
+    return Counter(
+        (CLASS_OF[first.name], CLASS_OF[second.name])
+        for first, second in pairs
+        if first.had_victims and second.had_victims
+    )
 
 
 def never_observed(faults: Collection[FaultRecord]) -> list[str]:

@@ -28,17 +28,17 @@ from hsm_pool.tools.chaos.faults.fault import Fault
 from hsm_pool.tools.chaos.faults.regions import why_not_extended
 from hsm_pool.tools.chaos.gate import Gate
 from hsm_pool.tools.chaos.idle import IdlePeriods, LoadNotPaused
-from hsm_pool.tools.chaos.injector import FaultInjector
 from hsm_pool.tools.chaos.invariants import Invariants
 from hsm_pool.tools.chaos.lost_writes import LostWrites
 from hsm_pool.tools.chaos.moved_clock import CLOCK_DIRECTORY, moved_clock
 from hsm_pool.tools.chaos.observations import GAP_KINDS, Findings, Observations
 from hsm_pool.tools.chaos.on_hosts import pool_on_hosts
+from hsm_pool.tools.chaos.overlap import OverlapInjector, class_pairs
 from hsm_pool.tools.chaos.own_disk import OwnDisk
 from hsm_pool.tools.chaos.plan import ALL, REGION_FAULTS, Plan, PlanRefused
-from hsm_pool.tools.chaos.result import Arrivals, FaultRecord, Result
+from hsm_pool.tools.chaos.result import Arrivals, FaultRecord, Result, overlapping_pairs
 from hsm_pool.tools.chaos.under_test import PoolUnderTest, RecoveryTimeout
-from hsm_pool.tools.chaos.watch import Watch
+from hsm_pool.tools.chaos.watch import Watch, partition_memory_mib
 from hsm_pool.tools.chaos.workloads import WORKLOADS
 from hsm_pool.tools.chaos.workloads.program import Program
 from hsm_pool.tools.chaos.workloads.recorded import RecordedWorkload
@@ -106,7 +106,7 @@ def _temporary_pool(plan: Plan, say: Say) -> Iterator[PoolUnderTest]:
     with tempfile.TemporaryDirectory(prefix="mhsm-chaos-") as temporary:
         directory, disk = Path(temporary), None
         if plan.hosts:
-            with pool_on_hosts(directory / "pool", say) as on_hosts:
+            with pool_on_hosts(directory / "pool", say, adjustable_clock=plan.overlap) as on_hosts:
                 yield on_hosts
             return
         if {"full-disk", "power-cut"} & set(plan.named_faults()) and not own_disk.why_unavailable():
@@ -181,6 +181,7 @@ class _Run:
         self._worker_errors: list[str] = []
         """Tracebacks from workers. These are bugs in the harness, not in the pool."""
         self._inconclusive: list[str] = []
+        self._memory_mib: dict[str, list[int]] = {}
         self._is_left_broken = False
         self._arrivals: Arrivals | None = None
         self._lost_writes = LostWrites(pool, self._gate)
@@ -190,7 +191,9 @@ class _Run:
     def result(self, output: Path | None) -> Result:
         """Run the workloads and faults, then the final checks."""
         self._pool.supervisor()  # the recorded process ids must be those of this PID namespace
+        self._check_pool()
         self._check_regions()
+        self._pool.faults_overlap = self._plan.overlap
         faults = self._usable_faults()
         if self._plan.program and not self._pool.connection.gateway:
             if self._plan.program_options():
@@ -212,7 +215,9 @@ class _Run:
                 for region in self._pool.regions()
             ]
             since = timestamps.now()
+            self._measure_memory("start")
             self._under_load(faults)
+            self._measure_memory("end")
             if not self._is_left_broken:
                 self._finish(invariants, since)
         self._worker_errors += [error for watch in watches for error in watch.errors]
@@ -241,7 +246,13 @@ class _Run:
             pool=self._existing,
             arrivals=self._arrivals,
             failed_run=program.failed_run if program else None,
+            planned_pairs=class_pairs(faults) if self._plan.overlap else [],
+            partition_memory_mib=self._memory_mib,
         )
+
+    def _measure_memory(self, moment: str) -> None:
+        if self._plan.overlap:
+            self._memory_mib[moment] = partition_memory_mib(self._pool)
 
     def _write_histories(self, directory: Path) -> list[str]:
         """Write each history of calls that failed the linearizability check to a file in ``directory``.
@@ -282,7 +293,21 @@ class _Run:
             self._inconclusive.append("the load ended before the first fault")
         elif self._plan.needs_regions and injected.isdisjoint(REGION_FAULTS):
             self._inconclusive.append("no fault of a region or of the link was injected")
+        elif self._plan.overlap and not overlapping_pairs(self._injected):
+            self._inconclusive.append("no two faults with an observed effect overlapped")
         return Verdict.UNKNOWN if self._worker_errors or self._inconclusive else Verdict.VALID
+
+    def _check_pool(self) -> None:
+        connection = self._pool.connection
+        if not all(entry.is_here for entry in connection.partitions):
+            raise PlanRefused(
+                "this pool runs on three machines, whose processes and disks cannot be reached from here; "
+                "use --hosts instead of --data-dir to test a pool on simulated machines"
+            )
+        if self._plan.overlap and connection.attended:
+            raise PlanRefused("--overlap needs an unattended pool, because two faults can lock the pool")
+        if self._plan.overlap and len(self._pool.regions()) > 1:
+            raise PlanRefused("--overlap needs a pool with one region")
 
     def _check_regions(self) -> None:
         if self._plan.needs_regions and (reason := why_not_extended(self._pool)):
@@ -359,14 +384,16 @@ class _Run:
         seen = self._observations
         until = time.monotonic() + self._plan.seconds
         self._wait_for_load(0)
-        injector = FaultInjector(
+        injector = OverlapInjector(
             self._pool, faults, self._plan.seed, self._stop, self._context.healing, seen.now
         )
         self._injected = injector.injected
         events: list[Callable[[], None]] = []
         if self._plan.idle_seconds:
             events.append(lambda: self._say(self._idle.run(injector if faults else None).summary))
-        if faults:
+        if self._plan.overlap:
+            events.append(lambda: self._report_pair(*injector.inject_pair()))
+        elif faults:
             events.append(lambda: self._report_fault(injector.inject()))
         enough = _LOAD_MIN
         for event in itertools.cycle(events):
@@ -405,6 +432,11 @@ class _Run:
             self._inconclusive.append(text)
         else:
             self._findings.add("broken invariant", str(error))
+
+    def _report_pair(self, first: FaultRecord, second: FaultRecord) -> None:
+        self._report_fault(first)
+        when = f"during that {second.overlap.during}" if second.overlap else "after that recovery"
+        self._report_fault(replace(second, name=f"  {when}: {second.name}"))
 
     def _report_fault(self, fault: FaultRecord) -> None:
         if not fault.had_victims:

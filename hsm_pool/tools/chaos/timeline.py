@@ -74,7 +74,7 @@ def _faults(result: Result, x: Scale, seconds: float, bottom: int) -> list[str]:
         outcome = (
             f"recovered after {fault.recovered - fault.began:.1f} s" if fault.recovered else "not recovered"
         )
-        title = escape(f"{fault.name}: {fault.victims}, {outcome}")
+        title = escape(f"{fault.title}: {fault.victims}, {outcome}")
         drawn.append(
             f'<rect class="band" x="{left}" y="{_ROW}" width="{width:.1f}" height="{bottom - _ROW}">'
             f"<title>{title}</title></rect>"

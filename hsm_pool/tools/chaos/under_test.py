@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import http.client
+import itertools
 import re
 import signal
 import subprocess
@@ -37,6 +38,7 @@ PARTS: Final = ("partition", "store_member", "node_agent")
 _STATUS_SECONDS: Final = 1.0
 _FABRIC_SECONDS: Final = 180.0
 _POLL_SECONDS: Final = 0.05
+_RETRY_SECONDS: Final = 0.5
 RECOVERY_SECONDS: Final = 120.0
 """How long the pool may take to recover fully. The limit allows for slow machines."""
 _ATTEMPTS_MAX: Final = 5
@@ -60,6 +62,12 @@ class PoolUnderTest:
         """When each partition's replacement rate limit will have fully reset (real_clock.monotonic)."""
         self.power_cuts: list[float] = []
         """The monotonic times of simulated power cuts, at which the pool's disk lost unsynced writes."""
+        self.faults_overlap = False
+        """Whether a fault may begin or end while the pool is unhealthy."""
+        self.wrong_clock: int | None = None
+        """If set, the only partition whose clock may jump."""
+        self.lost_logs: list[tuple[int, Path]] = []
+        """The partition of each audit log that was lost with its disk, and the checker's copy of the log."""
 
     @property
     def connection(self) -> Connection:
@@ -115,6 +123,21 @@ class PoolUnderTest:
             check=False,
         )
 
+    def repair(self, *commands: Sequence[str]) -> None:
+        """Run ``mhsm-fabric`` commands repeatedly until the last one succeeds, or raise RuntimeError."""
+        deadline = real_clock.monotonic() + RECOVERY_SECONDS
+        while True:
+            *_, done = [self.fabric(*command) for command in commands]
+            if done.returncode == 0:
+                return
+            if real_clock.monotonic() > deadline:
+                raise RuntimeError(f"mhsm-fabric {' '.join(commands[-1])} failed: {done.stderr.strip()}")
+            time.sleep(_RETRY_SECONDS)
+
+    def process_id(self, index: int, part: str) -> int | None:
+        """Return the PID of one of a node's processes as the calling process sees it."""
+        return self.connection.partitions[index].process_ids.get(part)
+
     def all_processes_run(self) -> bool:
         try:
             ids = list(_process_ids(self.connection))
@@ -143,24 +166,33 @@ class PoolUnderTest:
 
     def store_leader(self) -> int | None:
         """Return the index of etcd's leader, or None unless all three members respond and agree on it."""
+        statuses = list(itertools.takewhile(bool, self._store_statuses()))
+        members = [status.header.member_id for status in statuses if status]
+        leaders = {status.leader for status in statuses if status}
+        if len(members) < len(PARTITIONS) or len(leaders) > 1 or leaders.isdisjoint(members):
+            return None
+        return members.index(leaders.pop())
+
+    def acting_leader(self) -> int:
+        """Return the index of an etcd member that considers itself the leader, or 0 if none does."""
+        for index, status in enumerate(self._store_statuses()):
+            if status and status.leader == status.header.member_id:
+                return index
+        return 0
+
+    def _store_statuses(self) -> Iterator[rpc_pb2.StatusResponse | None]:
         connection = self.connection
         credentials = store_credentials(connection)
         # With default options, gRPC's reconnect backoff for a failed member grows to minutes.
         options = (*channels.OPTIONS, DIRECT)
-        members: list[int] = []
-        leaders: set[int] = set()
         for entry in connection.partitions:
-            with grpc.secure_channel(entry.store_endpoint, credentials, options) as channel:
-                try:
-                    status = rpc_pb2_grpc.MaintenanceStub(channel).Status(
-                        rpc_pb2.StatusRequest(), timeout=real_clock.RpcTimeout(_STATUS_SECONDS)
-                    )
-                except grpc.RpcError:
-                    return None
-            members.append(status.header.member_id)
-            leaders.add(status.leader)
-        leader = leaders.pop()
-        return members.index(leader) if not leaders and leader in members else None
+            status = None
+            channel = grpc.secure_channel(entry.store_endpoint, credentials, options)
+            with channel, contextlib.suppress(grpc.RpcError):
+                status = rpc_pb2_grpc.MaintenanceStub(channel).Status(
+                    rpc_pb2.StatusRequest(), timeout=real_clock.RpcTimeout(_STATUS_SECONDS)
+                )
+            yield status
 
     def wait_for_leader(self) -> int:
         """Wait until the etcd cluster has a leader, and return the index of that member's partition."""
@@ -200,14 +232,15 @@ class PoolUnderTest:
         except (NoConnection, OSError, http.client.HTTPException):
             return False
 
+    def is_healthy(self) -> bool:
+        return (
+            self.all_processes_run() and self.store_leader() is not None and all(map(serves, self.statuses()))
+        )
+
     def wait_until_healthy(self, seconds: float = RECOVERY_SECONDS) -> None:
         """Wait for all processes, an etcd leader and three serving partitions, or raise RecoveryTimeout."""
         deadline = real_clock.monotonic() + seconds
-        while not (
-            self.all_processes_run()
-            and all(serves(status) for status in self.statuses())
-            and self.store_leader() is not None
-        ):
+        while not self.is_healthy():
             if real_clock.monotonic() > deadline:
                 raise _timeout(seconds, self._describe_state())
             time.sleep(_POLL_SECONDS)

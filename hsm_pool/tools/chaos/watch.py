@@ -116,7 +116,21 @@ def sizes(pool: PoolUnderTest) -> tuple[int, int]:
     total_bytes = files = 0
     for process_id in pool.processes():
         with contextlib.suppress(OSError):  # it has just ended
-            _, resident, shared, *_ = map(int, Path(f"/proc/{process_id}/statm").read_text().split())
-            total_bytes += (resident - shared) * resource.getpagesize()
+            total_bytes += _private_bytes(process_id)
             files += len(list(Path(f"/proc/{process_id}/fd").iterdir()))
     return total_bytes // _MIB, files
+
+
+def partition_memory_mib(pool: PoolUnderTest) -> list[int]:
+    """Return the private memory of each partition, or 0 for one that is not running."""
+    memory = [0] * len(PARTITIONS)
+    for index in PARTITIONS:
+        with contextlib.suppress(OSError, NoConnection):
+            if process_id := pool.process_id(index, "partition"):
+                memory[index] = _private_bytes(process_id) // _MIB
+    return memory
+
+
+def _private_bytes(process_id: int) -> int:
+    _, resident, shared, *_ = map(int, Path(f"/proc/{process_id}/statm").read_text().split())
+    return (resident - shared) * resource.getpagesize()

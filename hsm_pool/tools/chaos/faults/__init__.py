@@ -6,11 +6,13 @@ from typing import Final
 
 from hsm_pool.tools.chaos.faults.clocks import CLOCKS
 from hsm_pool.tools.chaos.faults.disks import DISKS
+from hsm_pool.tools.chaos.faults.drains import DRAINS
 from hsm_pool.tools.chaos.faults.fault import Fault
 from hsm_pool.tools.chaos.faults.links import LINKS
+from hsm_pool.tools.chaos.faults.power import POWER
 from hsm_pool.tools.chaos.faults.regions import REGIONS
 from hsm_pool.tools.chaos.faults.signals import SIGNALS
 
 FAULTS: Final[dict[str, Fault]] = {
-    fault.name: fault for fault in (*SIGNALS, *DISKS, *CLOCKS, *LINKS, *REGIONS)
+    fault.name: fault for fault in (*SIGNALS, *DISKS, *CLOCKS, *LINKS, *POWER, *DRAINS, *REGIONS)
 }

@@ -15,6 +15,8 @@ _JUMPS_MS: Final = (-3_600_000, -10_000, -800, 800, 10_000, 3_600_000)
 
 def _jump(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     index, milliseconds = rng.choice(PARTITIONS), rng.choice(_JUMPS_MS)
+    if pool.wrong_clock is not None:
+        index = pool.wrong_clock
     clock = clock_of(pool.directory)
     assert clock
     clock.move(milliseconds, index)

@@ -9,7 +9,6 @@ import shutil
 import signal
 import subprocess
 import tempfile
-import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -22,7 +21,6 @@ from hsm_pool.tools.chaos.own_disk import own_disk_of
 from hsm_pool.tools.chaos.under_test import PARTITIONS, PoolUnderTest
 from hsm_pool.tools.operator_command import start_existing
 
-_REPLACE_TRIES: Final = 5
 _ADMISSION_SECONDS: Final = ADMISSION_MS / 1000
 _FIRST_PAGES_BYTES: Final = 2 * 4096
 _STRACE: Final = "strace"
@@ -35,7 +33,7 @@ _FREE_BYTES: Final = 64 * 1024
 def _failing_writes(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     """Make all of a partition's file writes fail, as on a full disk, by lowering RLIMIT_FSIZE."""
     index = rng.choice(PARTITIONS)
-    process_id = pool.connection.partitions[index].process_ids["partition"]
+    process_id = pool.process_id(index, "partition")
     if process_id is None:
         return not_injected(f"partition {index} is not running")
     try:
@@ -43,6 +41,8 @@ def _failing_writes(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
         resource.prlimit(process_id, resource.RLIMIT_FSIZE, (1, before[1]))
     except (ProcessLookupError, PermissionError) as error:
         return not_injected(f"the limits of partition {index} cannot be changed: {error.strerror}")
+    if before[0] == 1:
+        return not_injected(f"the writes of partition {index} fail already")
 
     def end() -> None:
         try:
@@ -56,7 +56,7 @@ def _failing_writes(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
 def _failing_sync(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     """Make an etcd member's next fsync call fail with an I/O error. Its later fsync calls succeed."""
     index = rng.choice(PARTITIONS)
-    process_id = pool.connection.partitions[index].process_ids["store_member"]
+    process_id = pool.process_id(index, "store_member")
     if process_id is None:
         return not_injected(f"store member {index} is not running")
     calls = "fsync,fdatasync"
@@ -80,7 +80,7 @@ def _failing_sync(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
 
 
 def _needs_local_processes(pool: PoolUnderTest) -> str:
-    return "" if pool.processes() else "the pool's processes run on other hosts"
+    return "" if pool.faults_overlap or pool.processes() else "the pool's processes run on other hosts"
 
 
 def _needs_strace(pool: PoolUnderTest) -> str:
@@ -93,7 +93,7 @@ def _needs_strace(pool: PoolUnderTest) -> str:
 
 def _lose_disk(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     """Delete the data of a partition and its etcd member. The partition is replaced when the fault ends."""
-    index = rng.choice(_replaceable(pool) or PARTITIONS)
+    index = rng.choice(replaceable(pool) or PARTITIONS)
     node = Path(pool.connection.partitions[index].data_directory)
     agent = pool.send_signal(index, "node_agent", signal.SIGKILL)
     if agent is None:
@@ -101,7 +101,7 @@ def _lose_disk(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     deleted = sum(_empty(node / name) for name in ("partition", "store"))
     return ActiveFault(
         f"the disk of partition {index}",
-        lambda: _replace(pool, index),
+        repair=lambda: replace_partition(pool, index),
         was_observed=lambda: deleted > 0 and have_exited([agent]),
     )
 
@@ -114,7 +114,7 @@ def _flip_store(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     This function corrupts the first pages of the file, because etcd reads them at startup. Damage elsewhere
     could go unnoticed for a long time.
     """
-    index = rng.choice(_replaceable(pool) or PARTITIONS)
+    index = rng.choice(replaceable(pool) or PARTITIONS)
     table = Path(pool.connection.partitions[index].data_directory) / "store" / "member" / "snap" / "db"
     agent = pool.send_signal(index, "node_agent", signal.SIGKILL)
     if agent is None:
@@ -125,22 +125,23 @@ def _flip_store(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
             file.write(rng.randbytes(8))
     return ActiveFault(
         f"the database of store member {index}",
-        lambda: _replace(pool, index),
+        repair=lambda: replace_partition(pool, index),
         was_observed=lambda: have_exited([agent]),
     )
 
 
-def _replaceable(pool: PoolUnderTest) -> list[int]:
+def replaceable(pool: PoolUnderTest) -> list[int]:
     """Return the partitions that can be replaced now without exceeding the rate limit on replacements.
 
     The limit allows a small burst of replacements, then one per hour.
     """
-    latest = real_clock.monotonic() + (ADMISSIONS_AT_ONCE - 1) * _ADMISSION_SECONDS
+    needed = 2 if pool.faults_overlap else 1  # an interrupted replacement may be repeated
+    latest = real_clock.monotonic() + (ADMISSIONS_AT_ONCE - needed) * _ADMISSION_SECONDS
     return [index for index in PARTITIONS if pool.replacement_limit_resets.get(index, 0.0) <= latest]
 
 
-def _needs_replaceable_partition(pool: PoolUnderTest) -> str:
-    return "" if _replaceable(pool) else "every partition has reached its replacement rate limit"
+def needs_replaceable_partition(pool: PoolUnderTest) -> str:
+    return "" if replaceable(pool) else "every partition has reached its replacement rate limit"
 
 
 def _empty(directory: Path) -> int:
@@ -155,7 +156,7 @@ def _empty(directory: Path) -> int:
     return deleted
 
 
-def _replace(pool: PoolUnderTest, index: int) -> None:
+def replace_partition(pool: PoolUnderTest, index: int) -> None:
     """Replace a partition as an operator would, retrying while other processes are still starting.
 
     The partition is first drained (taken out of service), because it may still be serving requests through
@@ -163,14 +164,7 @@ def _replace(pool: PoolUnderTest, index: int) -> None:
     """
     resets_at = max(pool.replacement_limit_resets.get(index, 0.0), real_clock.monotonic())
     pool.replacement_limit_resets[index] = resets_at + _ADMISSION_SECONDS
-    for left in reversed(range(_REPLACE_TRIES)):
-        pool.fabric("drain", str(index))
-        done = pool.fabric("replace", str(index), "--yes")
-        if done.returncode == 0:
-            return
-        if not left:
-            raise RuntimeError(f"partition {index} was not replaced: {done.stderr.strip()}")
-        time.sleep(1)
+    pool.repair(("drain", str(index)), ("replace", str(index), "--yes"))
 
 
 def _full_disk(pool: PoolUnderTest, _: random.Random) -> ActiveFault:
@@ -225,13 +219,13 @@ DISKS = (
         "lost-disk",
         "a partition's disk is lost; an operator replaces it",
         _lose_disk,
-        _needs_replaceable_partition,
+        needs_replaceable_partition,
     ),
     Fault(
         "flipped-octets",
         "a store member's database is corrupted; an operator replaces it",
         _flip_store,
-        _needs_replaceable_partition,
+        needs_replaceable_partition,
     ),
     Fault("full-disk", "the machine's disk is full for a while", _full_disk, _needs_own_disk),
     Fault(

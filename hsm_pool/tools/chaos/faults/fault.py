@@ -16,10 +16,16 @@ class ActiveFault:
     revert: Callable[[], object] | None = None
     """Reverts the fault. None for an instantaneous fault, such as a kill."""
     was_observed: Callable[[], bool] = field(kw_only=True)
-    """Returns whether the fault has taken effect. It is called once, before ``revert``."""
+    """Returns whether the fault has taken effect. It is called only before ``revert``."""
     was_injected: bool = field(default=True, kw_only=True)
     is_running: Callable[[], bool] | None = field(default=None, kw_only=True)
     """Only a fault that ends by itself has this, such as a patch."""
+    repair: Callable[[], object] | None = field(default=None, kw_only=True)
+    """Runs the operator's commands after ``revert``. They may succeed only once other faults have ended."""
+
+    @property
+    def lasts(self) -> bool:
+        return bool(self.revert or self.repair)
 
 
 def not_injected(reason: str) -> ActiveFault:

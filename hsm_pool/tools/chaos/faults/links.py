@@ -1,11 +1,10 @@
-"""Network and host faults: dropped, delayed and corrupted traffic, and loss of power."""
+"""Network faults: dropped, delayed and corrupted traffic."""
 
 from __future__ import annotations
 
 import random
 from typing import Final
 
-from hsm_pool.tools.chaos.faults.effects import have_exited
 from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault
 from hsm_pool.tools.chaos.hosts import BRIDGE
 from hsm_pool.tools.chaos.on_hosts import PoolOnHosts
@@ -17,7 +16,7 @@ _CORRUPTED_ONE_IN: Final = 10
 """One in this many packets is corrupted. Every connection breaks eventually, but some calls succeed."""
 
 
-def _needs_hosts(pool: PoolUnderTest) -> str:
+def needs_hosts(pool: PoolUnderTest) -> str:
     return "" if isinstance(pool, PoolOnHosts) else "the pool does not run on separate hosts: use --hosts"
 
 
@@ -51,8 +50,10 @@ def _corrupted_link(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     return _link_fault(pool, _link(sender, receiver))
 
 
-def _link_fault(pool: PoolOnHosts, victims: str) -> ActiveFault:
-    return ActiveFault(victims, pool.hosts.heal, was_observed=pool.hosts.has_affected_traffic)
+def _link_fault(pool: PoolOnHosts, victims: str, links: int = 1) -> ActiveFault:
+    """Return the fault of the ``links`` that were changed last. Reverting it heals all links."""
+    relays = pool.hosts.relays[-links:]
+    return ActiveFault(victims, pool.hosts.heal, was_observed=lambda: pool.hosts.has_affected_traffic(relays))
 
 
 def _link(sender: int, receiver: int) -> str:
@@ -67,37 +68,23 @@ def _isolate(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
         if other != index:
             pool.hosts.cut(index, other)
             pool.hosts.cut(other, index)
-    return _link_fault(pool, f"host {index}")
-
-
-def _power_off(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
-    assert isinstance(pool, PoolOnHosts)
-    index = rng.choice(PARTITIONS)
-    processes = list(pool.hosts.processes(index).values())
-    pool.hosts.power_off(index)
-
-    def end() -> None:
-        pool.hosts.power_on(index)
-        pool.start(index)
-
-    return ActiveFault(f"host {index}", end, was_observed=lambda: have_exited(processes))
+    return _link_fault(pool, f"host {index}", links=2 * (len(PARTITIONS) - 1))
 
 
 LINKS = (
-    Fault("cut-link", "traffic between two hosts is dropped in one direction", _cut_link, _needs_hosts),
-    Fault("slow-link", "traffic on a link between hosts or clients is delayed", _slow_link, _needs_hosts),
+    Fault("cut-link", "traffic between two hosts is dropped in one direction", _cut_link, needs_hosts),
+    Fault("slow-link", "traffic on a link between hosts or clients is delayed", _slow_link, needs_hosts),
     Fault(
         "stalled-link",
         "traffic on a link is held back, then delivered all at once",
         _stalled_link,
-        _needs_hosts,
+        needs_hosts,
     ),
     Fault(
         "corrupted-link",
         "some packets on a link are corrupted without TCP noticing",
         _corrupted_link,
-        _needs_hosts,
+        needs_hosts,
     ),
-    Fault("isolate-host", "a host can reach the clients but no other host", _isolate, _needs_hosts),
-    Fault("power-off-host", "a host loses power and restarts", _power_off, _needs_hosts),
+    Fault("isolate-host", "a host can reach the clients but no other host", _isolate, needs_hosts),
 )

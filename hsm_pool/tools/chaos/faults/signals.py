@@ -33,11 +33,13 @@ def _on_one_node(*parts: str) -> Choose:
 
 
 def _leader(pool: PoolUnderTest, _: random.Random) -> Victims:
-    return [(pool.wait_for_leader(), "store_member")]
+    # Beside another fault, the members may be unable to agree on a leader.
+    leader = pool.acting_leader() if pool.faults_overlap else pool.wait_for_leader()
+    return [(leader, "store_member")]
 
 
 def _leader_and_another(pool: PoolUnderTest, rng: random.Random) -> Victims:
-    leader = pool.wait_for_leader()
+    [(leader, _)] = _leader(pool, rng)
     other = rng.choice([index for index in PARTITIONS if index != leader])
     return [(leader, "store_member"), (other, "store_member")]
 
@@ -68,6 +70,8 @@ def _either_region(pool: PoolUnderTest, rng: random.Random) -> PoolUnderTest:
 def signal_victims(pool: PoolUnderTest, victims: Victims, number: signal.Signals) -> ActiveFault:
     """Signal all victims at once. The result names only those that were seen to exit or stop."""
     sent = {victim: pool.send_signal(*victim, number) for victim in victims}
+    if pool.faults_overlap and not any(sent.values()):
+        return not_injected(f"not running: {_describe(pool, victims)}")
     affected = [victim for victim, process_id in sent.items() if signal_took_effect(process_id, number)]
     resume = None
     if number == signal.SIGSTOP:

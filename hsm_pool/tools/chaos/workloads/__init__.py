@@ -9,6 +9,7 @@ from hsm_pool.tools.chaos.workloads.ceremonies import Ceremonies
 from hsm_pool.tools.chaos.workloads.certificates import Certificates
 from hsm_pool.tools.chaos.workloads.changes import Changes
 from hsm_pool.tools.chaos.workloads.cryptography import Cryptography
+from hsm_pool.tools.chaos.workloads.dates import Dates
 from hsm_pool.tools.chaos.workloads.events import Events
 from hsm_pool.tools.chaos.workloads.keys import Keys
 from hsm_pool.tools.chaos.workloads.program import Program
@@ -28,6 +29,7 @@ WORKLOADS: Final[dict[str, type[Workload]]] = {
         Changes,
         Roles,
         Cryptography,
+        Dates,
         Secrets,
         Certificates,
         Events,

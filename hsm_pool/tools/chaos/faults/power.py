@@ -1,0 +1,87 @@
+"""Power faults of simulated hosts, including the loss of a whole machine."""
+
+from __future__ import annotations
+
+import random
+import time
+from collections.abc import Iterable
+from dataclasses import replace
+from typing import Final
+
+from hsm_pool.client import real_clock
+from hsm_pool.tools.chaos.faults.disks import needs_replaceable_partition, replace_partition, replaceable
+from hsm_pool.tools.chaos.faults.effects import have_exited
+from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault, not_injected
+from hsm_pool.tools.chaos.faults.links import needs_hosts
+from hsm_pool.tools.chaos.on_hosts import SOURCES, PoolOnHosts
+from hsm_pool.tools.chaos.under_test import PARTITIONS, PoolUnderTest, serves
+
+_LAST_HOST_SECONDS: Final = 10.0
+"""How long the last host stays off if the first two do not serve."""
+_POLL_SECONDS: Final = 0.5
+
+
+def _cut_power(pool: PoolOnHosts, indexes: Iterable[int]) -> list[int]:
+    """Power off those of the hosts that are on, and return the PIDs of their processes."""
+    running = list(filter(pool.hosts.is_on, indexes))
+    processes = [process for index in running for process in pool.hosts.processes(index).values()]
+    for index in running:
+        pool.hosts.power_off(index)
+    return processes
+
+
+def _power_off(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
+    assert isinstance(pool, PoolOnHosts)
+    index = rng.choice(PARTITIONS)
+    if not pool.hosts.is_on(index):
+        return not_injected(f"host {index} is off")
+    processes = _cut_power(pool, [index])
+    return ActiveFault(f"host {index}", lambda: pool.boot(index), was_observed=lambda: have_exited(processes))
+
+
+def _power_off_all(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
+    assert isinstance(pool, PoolOnHosts)
+    first, second, last = rng.sample(PARTITIONS, len(PARTITIONS))
+    processes = _cut_power(pool, PARTITIONS)
+
+    def end() -> None:
+        pool.boot(first)
+        pool.boot(second)
+        # Two hosts are a quorum. Let the clients see what they serve without the third.
+        deadline = real_clock.monotonic() + _LAST_HOST_SECONDS
+        is_serving = False
+        while not (is_serving or pool.hosts.is_on(last)) and real_clock.monotonic() < deadline:
+            is_serving = any(map(serves, pool.statuses()))
+            time.sleep(_POLL_SECONDS)
+        pool.boot(last)
+
+    victims = f"all hosts, which start in the order {first}, {second}, {last}"
+    return ActiveFault(victims, end, was_observed=lambda: have_exited(processes))
+
+
+def _lose_host(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
+    assert isinstance(pool, PoolOnHosts)
+    candidates = list(filter(pool.hosts.is_on, replaceable(pool)))
+    if not candidates:
+        return not_injected("no host that can be replaced is on")
+    index = rng.choice(candidates)
+    source = rng.choice(SOURCES)
+    outage = _power_off_all(pool, rng)
+    pool.replace_disk(index, source)
+    return replace(
+        outage,
+        victims=f"the disk of host {index} (restored from its {source}) and {outage.victims}",
+        repair=lambda: replace_partition(pool, index),
+    )
+
+
+POWER = (
+    Fault("power-off-host", "a host loses power and restarts", _power_off, needs_hosts),
+    Fault("power-off-all", "all hosts lose power, and restart in any order", _power_off_all, needs_hosts),
+    Fault(
+        "lost-host",
+        "power-off-all destroys one host's disk; an operator restores and replaces it",
+        _lose_host,
+        lambda pool: needs_hosts(pool) or needs_replaceable_partition(pool),
+    ),
+)
