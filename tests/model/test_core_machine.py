@@ -352,7 +352,7 @@ class CoreMachine(RuleBasedStateMachine):
                 record = lifecycle.version_of(
                     self.overlay, lifecycle.active_object(self.overlay, oid(key)), version_id
                 )
-                key_use.check_use(record, operation, now_ms)
+                key_use.check_use(record, operation, lambda at=now_ms: at)
                 seen = record.version_id
             except MHSMError as error:
                 seen = error.reason

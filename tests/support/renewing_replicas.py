@@ -11,7 +11,7 @@ from hsm_pool.common.secret import SecretBytes
 from hsm_pool.partition.core.cluster import membership
 from hsm_pool.partition.core.commands import DrainPartition
 from hsm_pool.partition.core.model import POOL, PoolRecord
-from hsm_pool.partition.store import chain
+from hsm_pool.partition.store import chain, clock
 from hsm_pool.partition.store.etcd_client import KeyValue, Revision
 from hsm_pool.partition.store.replica import Replica
 from hsm_pool.partition.store.sealing import PoolKeys
@@ -38,25 +38,32 @@ class Store:
         self.head = chain.read_head(keys, self.table[chain.HEAD_KEY])
         self.keys = keys
         self.wall_seconds = int(time.time())
-        """The wall-clock time in renewals. It is fixed, so that a slow test does not look like clock skew."""
+        """The real time at the start. It advances with the boot clock, which a test may freeze."""
+        self._began = clock.boot_time()
+        self.skews = [0.0, 0.0, 0.0]
+        """How many seconds each partition's wall clock is ahead."""
         self.revision = 1
         self.counters = [0, 0, 0]
         self.incarnations = [0, 0, 0]
         self.partitions = [self.started(index) for index in range(3)]
 
+    def time_ms(self, ahead: float = 0.0) -> int:
+        return int(1000 * (self.wall_seconds + clock.boot_time() - self._began + ahead))
+
     def started(self, index: int) -> Replica:
         """Return a partition that has loaded the current table."""
         self.incarnations[index] += 1
-        replica = new_replica(self.keys, index, self.incarnations[index])
+        replica = new_replica(
+            self.keys, index, self.incarnations[index], wall_time_ms=lambda: self.time_ms(self.skews[index])
+        )
         replica.load(self.revision, self.table, (self.head.sequence, self.head.digest))
         return replica
 
     def renewal(self, index: int, clock_seconds: float = 0.0) -> record_pb2.Renewal:
         """Return the renewal that a partition sends now, with its clock ahead by ``clock_seconds``."""
         self.counters[index] += 1
-        renewal = self.partitions[index].renewals.build(self.counters[index])
-        renewal.wall_time_ms = int((self.wall_seconds + clock_seconds) * 1000)
-        return renewal
+        self.skews[index] = clock_seconds
+        return self.partitions[index].renewals.build(self.counters[index])
 
     def commit(self, renewal: record_pb2.Renewal, *, to: tuple[int, ...] = (0, 1, 2)) -> None:
         """Commit a renewal and deliver it."""

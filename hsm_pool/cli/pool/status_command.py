@@ -28,7 +28,7 @@ from hsm_pool.cli.common.output import format_count
 from hsm_pool.cli.common.runner import failure_of
 from hsm_pool.cli.common.suggestions import print_next_steps, with_pool_options
 from hsm_pool.cli.common.terminal import echo, escape
-from hsm_pool.cli.pool import damaged_files, newest_data, outage, start_failures, strict_options
+from hsm_pool.cli.pool import clock_skew, damaged_files, newest_data, outage, start_failures, strict_options
 from hsm_pool.cli.pool.status_cause import cause_of
 from hsm_pool.cli.security_domain import ceremony_progress
 from hsm_pool.cli.security_domain.ceremony_progress import purpose
@@ -311,7 +311,12 @@ def _show(
         for line in _lines(row):
             echo(f"partition {row['index']}: {line}")
     cloud_failures = start_failures.cloud_failures(connection, _FAILURES_SHOWN)
-    for line in (*outage_lines(rows), *_machines(connection), *cloud_failures.values()):
+    for line in (
+        *clock_skew.lines(connection, rows),
+        *outage_lines(rows),
+        *_machines(connection),
+        *cloud_failures.values(),
+    ):
         echo(line)
     directory = Path(connection.data_directory)
     for line in outage.firmware_problems(directory):
@@ -454,6 +459,7 @@ def read_status_rows(pool: Pool, connection: Connection) -> list[dict[str, Any]]
     """
     rows: list[dict[str, Any]] = []
     responses = []
+    clocks: dict[int, clock_skew.Reading] = {}
     for entry in connection.partitions:
         row: dict[str, Any] = {
             "index": entry.index,
@@ -471,6 +477,7 @@ def read_status_rows(pool: Pool, connection: Connection) -> list[dict[str, Any]]
         if condition(Path(connection.data_directory)) != "running":
             row["state"] = "STOPPED"
             continue
+        asked_at = time.monotonic()
         try:
             response = pool.partition_status(entry.index)
         except PoolUnreachable:
@@ -479,6 +486,8 @@ def read_status_rows(pool: Pool, connection: Connection) -> list[dict[str, Any]]
             row["reason"] = error.message
         else:
             responses.append(response)
+            if seconds := response.wall_time_ms / 1000:
+                clocks[entry.index] = clock_skew.Reading(seconds - time.monotonic(), seconds - asked_at)
             row.update(
                 state=enclave_pb2.PartitionState.Name(response.state).removeprefix("PARTITION_STATE_"),
                 reason=response.state_reason,
@@ -496,6 +505,7 @@ def read_status_rows(pool: Pool, connection: Connection) -> list[dict[str, Any]]
     for row in rows:
         was_outvoted = not agree and any(row["index"] in response.outvoted for response in responses)
         row["ahead_of_store"] = was_outvoted or row["cause"] == FaultCause.STORE_ROLLED_BACK
+        row["clock_skew_seconds"] = clock_skew.skew_seconds(clocks, row["index"])
     return rows
 
 

@@ -12,7 +12,6 @@ from functools import partial
 from pathlib import Path
 from typing import Protocol
 
-from hsm_pool import limits
 from hsm_pool.common.azure_policy.model import Violation
 from hsm_pool.common.fault_cause import FaultCause
 from hsm_pool.common.secret import SecretBytes
@@ -154,16 +153,8 @@ class Serving:
         return self.real_time_ms() + self.replica.clock.offset_ms
 
     def real_time_ms(self) -> int:
-        """Return the current time in Unix milliseconds, without any offset that a test has added.
-
-        The result is the local clock's time, limited in both directions. It is at most CLOCK_SKEW_SECONDS_MAX
-        later than the time that a majority of the partitions agrees on. It is never earlier than the pool's
-        shared clock, which only moves forward.
-        """
-        now_ms, agreed_ms = self.replica.clock.wall_time_ms(), self.replica.clock.agreed_time_ms()
-        if agreed_ms is not None:
-            now_ms = min(now_ms, agreed_ms + int(1000 * limits.CLOCK_SKEW_SECONDS_MAX))
-        return max(now_ms, self.replica.clock.pool_time_ms)
+        """Return the current time in Unix milliseconds, without any offset that a test has added."""
+        return self.replica.clock.timestamp_ms()
 
     def _evict(self, name: RecordName) -> None:
         """Remove a private key from the cache of parsed keys, after its key version has been purged."""

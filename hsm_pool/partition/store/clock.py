@@ -6,11 +6,18 @@ import time
 from collections.abc import Callable, Iterable
 
 from hsm_pool import limits
+from hsm_pool.errors import NotFresh
+from hsm_pool.partition.core.cluster.clock_trust import ClockTrust
 from hsm_pool.partition.core.cluster.freshness import agreed_clock_offset, clock_skew_seconds
 from hsm_pool.partition.deadline import boot_time
 from hsm_pool.partition.store.applied import AppliedState
 from hsm_pool.partition.store.idleness import Idleness
 from hsm_pool.partition.store.monitor import Monitor
+
+_SKEW_MS = int(1000 * limits.CLOCK_SKEW_SECONDS_MAX)
+_CONFIRMATION_SECONDS = limits.LEASE_SECONDS
+"""For how long after loading the store a partition lets calls wait for a peer to confirm its clock."""
+_UNCONFIRMED = "no other partition confirms this partition's clock; try another partition, or see mhsm status"
 
 
 def system_time_ms() -> int:
@@ -34,9 +41,11 @@ class PoolClock:
         self._idleness = idleness
         self.wall_time_ms = wall_time_ms
         self.pool_time_ms = 0
-        """The latest timestamp of any renewal. It never goes backwards."""
+        """The latest timestamp of any renewal that a confirmed clock supports. It never goes backwards."""
         self._reports: dict[int, tuple[float, float]] = {}
         """For each partition, its clock's offset from the local boot clock, and when it was received."""
+        self._trust = ClockTrust()
+        self._expects_peers_until = 0.0
 
     @property
     def offset_ms(self) -> int:
@@ -44,8 +53,32 @@ class PoolClock:
         return self._applied.snapshot.state.pool().clock_offset_ms
 
     def object_time_ms(self) -> int:
-        """Return the time against which a key's nbf and exp are checked."""
+        """Return the time against which a key's nbf and exp are checked, or raise NotFresh."""
+        if self._await_confirmation() is None:
+            raise NotFresh(_UNCONFIRMED)
         return self.pool_time_ms + self.offset_ms
+
+    def timestamp_ms(self) -> int:
+        """Return the time for a new record, which is never earlier than the pool time.
+
+        This is the local time, without any jump since a peer confirmed it. A partition that has been alone
+        since it started has only its own clock.
+
+        Raises:
+            NotFresh: The clock was never confirmed, and the peers contradict it.
+        """
+        confirmed = self._await_confirmation()
+        now_ms = self.wall_time_ms()
+        if confirmed is None:
+            self.check_undisputed()
+        elif not self._trust.trusts(now_ms / 1000 - boot_time()):
+            now_ms = int(1000 * (confirmed + boot_time()))
+        return max(now_ms, self.pool_time_ms)
+
+    def check_undisputed(self) -> None:
+        """Raise NotFresh if the local clock may be the wrong one of several that disagree."""
+        if self._is_disputed():
+            raise NotFresh(_UNCONFIRMED)
 
     def agreed_time_ms(self) -> int | None:
         """Return a time that a majority of the partitions' clocks have reached.
@@ -54,7 +87,13 @@ class PoolClock:
         trigger them early. Return None if fewer than two partitions have recently reported their time.
         """
         with self._monitor:
-            offset = agreed_clock_offset(self._recent_offsets(), limits.PARTITIONS)
+            offsets = self._recent_offsets()
+            offset = agreed_clock_offset(offsets, limits.PARTITIONS)
+            confirmed = self._trust.confirmed_offset
+        if offset is not None and confirmed is not None and len(offsets) < limits.PARTITIONS:
+            offset = sorted([*offsets.values(), confirmed])[
+                1
+            ]  # the earlier of two clocks may be the wrong one
         return None if offset is None else int((offset + boot_time()) * 1000)
 
     def agreed_object_time_ms(self) -> int | None:
@@ -62,15 +101,23 @@ class PoolClock:
         return None if agreed_ms is None else agreed_ms + self.offset_ms
 
     def is_off(self) -> bool:
-        """Return whether the local clock is too far from the median of the recently reported clocks."""
-        return clock_skew_seconds(self._recent_offsets(), self._index) > limits.CLOCK_SKEW_SECONDS_MAX
+        """Return whether the local clock is far from the median, or jumped away from the only other one."""
+        return self._is_outvoted() or (self._trust.confirmed_offset is not None and self._is_disputed())
 
     def observe_renewal(self, index: int, wall_time_ms: int) -> None:
-        """Record a renewal's timestamp, and advance the pool time to it unless it is too far ahead."""
+        """Record a renewal's timestamp, and advance the pool time as far as a confirmed clock supports."""
         now = boot_time()
-        self._reports[index] = (wall_time_ms / 1000 - now, now)
-        agreed_ms = self.agreed_time_ms()
-        if agreed_ms is None or wall_time_ms <= agreed_ms + 1000 * limits.CLOCK_SKEW_SECONDS_MAX:
+        offset = wall_time_ms / 1000 - now
+        self._reports[index] = (offset, now)
+        if index != self._index:
+            self._trust.compare(index, offset, self._own_offset(), now)
+        elif self._is_outvoted():
+            self._trust.outvote(self._own_offset(), now)
+        if self._trust.confirmed_offset is None:
+            return
+        confirmed_ms = int(1000 * (self._trust.confirmed_offset + now))
+        self.pool_time_ms = max(self.pool_time_ms, confirmed_ms - _SKEW_MS)
+        if wall_time_ms <= confirmed_ms + _SKEW_MS:
             self.pool_time_ms = max(self.pool_time_ms, wall_time_ms)
 
     def load(self, timestamps_ms: Iterable[int]) -> None:
@@ -78,7 +125,28 @@ class PoolClock:
         written = sorted(timestamps_ms)
         if len(written) > 1:
             self.pool_time_ms = max(self.pool_time_ms, written[-2])
+            self._expects_peers_until = boot_time() + _CONFIRMATION_SECONDS
         self._reports.clear()
+
+    def _await_confirmation(self) -> float | None:
+        """Return the confirmed offset. After a start, the first lease can precede the peers' renewals."""
+        with self._monitor:
+            seconds = self._expects_peers_until - boot_time()
+            if seconds > 0:
+                self._monitor.wait_for(lambda: self._trust.confirmed_offset is not None, seconds)
+            return self._trust.confirmed_offset
+
+    def _own_offset(self) -> float:
+        return self.wall_time_ms() / 1000 - boot_time()
+
+    def _is_disputed(self) -> bool:
+        if self._trust.trusts(self._own_offset()):
+            return False
+        with self._monitor:
+            return self._trust.is_contradicted(boot_time())
+
+    def _is_outvoted(self) -> bool:
+        return clock_skew_seconds(self._recent_offsets(), self._index) > limits.CLOCK_SKEW_SECONDS_MAX
 
     def _recent_offsets(self) -> dict[int, float]:
         # An idle pool pauses its renewals, so its last reports still count as recent.

@@ -48,11 +48,13 @@ class TwoIssuers:
         return (self._cloud if from_cloud else self._configured).verify(token, service)
 
 
-def token_verifier(settings: PartitionSettings, tokens: TokenSettings) -> TokenVerifier | TwoIssuers:
+def token_verifier(
+    settings: PartitionSettings, tokens: TokenSettings, now: Callable[[], float] = time.time
+) -> TokenVerifier | TwoIssuers:
     """Create the bearer token verifier for one of a partition's listeners."""
-    configured = TokenVerifier(tokens, IssuerKeys(tokens.keys, tokens.keys_ca_file))
+    configured = TokenVerifier(tokens, IssuerKeys(tokens.keys, tokens.keys_ca_file), now)
     cloud = cloud_identity.load(settings)
-    return TwoIssuers(configured, cloud) if cloud else configured
+    return TwoIssuers(configured, cloud, now) if cloud else configured
 
 
 def _claimed_issuer(token: str) -> object:

@@ -100,7 +100,9 @@ class OverlapInjector(FaultInjector):
             self._end(first, operators)
             if first.record.name in DISK_LOSSES:
                 self._stop.wait(rng.uniform(*_REPAIR_SECONDS))
-            overlap = None if self._pool.is_healthy() else Overlap(number, "recovery")
+            # A process that was killed a moment ago cannot be back, and asking would give it the time.
+            has_recovered = first.active.lasts and self._pool.is_healthy()
+            overlap = None if has_recovered else Overlap(number, "recovery")
         second = self._begin_class(classes[1], first.record.name, rng)
         pair.append(second)
         second.record.overlap = overlap

@@ -42,7 +42,7 @@ class PartitionPool(Methods):
 
     def __init__(self) -> None:
         self.served = Served()
-        self.served.replica.clock.pool_time_ms = time.time_ns() // 1_000_000
+        self.served.replica.clock.observe_renewal(1, time.time_ns() // 1_000_000)
         for role in ("Crypto User", "Crypto Officer"):
             self.served.assign_role(WHO, role, "/")
         partition: Any = SimpleNamespace(serving=lambda: self.served.serving, key_generator=KeyGenerator())

@@ -27,6 +27,7 @@ from hsm_pool.partition.runtime.serving import Serving
 from hsm_pool.partition.services.admin.admission_waits import AdmissionWaits
 from hsm_pool.partition.services.admin.pool import PoolStatus
 from hsm_pool.partition.services.compat.compatibility import Compatibility
+from hsm_pool.partition.services.pipeline.call import wall_time_ms
 from mhsm.enclave.v1 import enclave_pb2
 from mhsm.node.v1 import node_pb2
 from mhsm.peer.v1 import peer_pb2
@@ -86,6 +87,7 @@ class PoolService:
             response.clock_offset_seconds = serving.clock_offset_ms // 1000
             response.active_faults = serving.active_faults
             response.unreadable_versions = serving.unreadable_versions
+        response.wall_time_ms = wall_time_ms()
         return response
 
     def GetEvidence(

@@ -283,7 +283,7 @@ class PlaneServers:
         ]
         tokens = settings.tokens
         if tokens is not None:
-            verifier = token_verifier(settings, tokens)
+            verifier = token_verifier(settings, tokens, services.pool_status.token_time)
             self._servers.append(
                 _server(
                     tokens.endpoint,

@@ -56,7 +56,7 @@ def rest_server(
     Raises:
         OSError: The endpoint is already in use.
     """
-    authenticator = BearerAuthenticator(token_verifier(settings, tokens))
+    authenticator = BearerAuthenticator(token_verifier(settings, tokens, services.pool_status.token_time))
     cloud = cloud_identity.load(settings)
     own_issuer = settings.has_development_issuer
     authority = f"{tokens.issuer}/{ISSUER_TENANT}" if own_issuer else rest.authority

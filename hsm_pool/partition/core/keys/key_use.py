@@ -5,6 +5,8 @@ Source: Azure Key Vault, key attributes.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from hsm_pool.common import timestamps
 from hsm_pool.common.key_kinds import contract_name, enum_message
 from hsm_pool.errors import KeyNotUsable, OperationNotPermitted
@@ -30,8 +32,10 @@ def check_enabled(version: ObjectVersion, operation: str = "release") -> None:
         raise KeyNotUsable(f"{version.object_id.label} is disabled", cause="disabled", operation=operation)
 
 
-def check_use(version: ObjectVersion, operation: KeyOperation, time_ms: int) -> None:
-    """Check that a key version may be used for ``operation`` at the time ``time_ms``.
+def check_use(version: ObjectVersion, operation: KeyOperation, read_time_ms: Callable[[], int]) -> None:
+    """Check that a key version may be used for ``operation``.
+
+    ``read_time_ms`` is called only if a date matters, because it fails while the time is not known.
 
     Raises:
         OperationNotPermitted: The operation is not one of the version's key operations.
@@ -42,8 +46,9 @@ def check_use(version: ObjectVersion, operation: KeyOperation, time_ms: int) -> 
         text = f"{version.object_id.label} does not permit {contract_name(operation)}, only {permitted}"
         raise OperationNotPermitted(enum_message(text), operation=operation.name)
     check_enabled(version, operation.azure_name)
-    if operation in _EXEMPT_FROM_TIME:
+    if operation in _EXEMPT_FROM_TIME or not (version.not_before_ms or version.expires_ms):
         return
+    time_ms = read_time_ms()
     if version.not_before_ms and time_ms < version.not_before_ms:
         raise KeyNotUsable(
             f"{version.object_id.label} is not valid before {_utc(version.not_before_ms)}",

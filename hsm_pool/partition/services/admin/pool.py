@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
@@ -130,6 +131,16 @@ class PoolStatus:
         if status.runtime and status.runtime.replica.snapshot.state.get(REFILL):
             return False
         return _can_serve(status) and not starting.is_marked(pool_directory)
+
+    def token_time(self) -> float:
+        """Return the Unix time by which tokens are checked.
+
+        Raises:
+            NotFresh: The clock may be wrong. Clients retry this error, unlike "the token has expired".
+        """
+        if serving := self._partition.status.holding_keys():
+            serving.replica.clock.check_undisputed()
+        return time.time()
 
     def keep_awake(self) -> None:
         """Resume an idle partition's lease renewals, so that :meth:`is_ready` soon reflects a lost store."""

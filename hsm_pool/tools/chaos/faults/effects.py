@@ -5,14 +5,12 @@ from __future__ import annotations
 import signal
 import time
 from collections.abc import Sequence
-from datetime import datetime
 from typing import Final
 
 from hsm_pool.client import audit_calls, real_clock
-from hsm_pool.common.audit_record import AuditRecord
 from hsm_pool.errors import AuditUnavailable, MHSMError
 from hsm_pool.node.supervision.processes import is_running, state_of
-from hsm_pool.tools.chaos.under_test import PoolUnderTest
+from hsm_pool.tools.chaos.under_test import PoolUnderTest, status_of
 from mhsm.audit.v1 import audit_pb2
 
 _SIGNAL_SECONDS: Final = 10.0
@@ -54,17 +52,8 @@ def cannot_write(pool: PoolUnderTest, index: int) -> bool:
 
 
 def clock_is_shifted(pool: PoolUnderTest, index: int, seconds: float) -> bool:
-    """Send an audited request to a partition, and return whether its record's time is off by ``seconds``."""
+    """Return whether the time in a partition's status is off by ``seconds``."""
     with pool.client("administrator", partition=index, timeout_seconds=_CALL_SECONDS) as client:
-        try:
-            size = client.call(audit_calls.get_checkpoint(), index).size
-            request = audit_pb2.QueryRecordsRequest(start_index=size, operation_name="QueryRecords")
-            earliest = real_clock.time() + seconds - _ROUNDING_SECONDS
-            client.call(audit_calls.query_records(request), index)
-            latest = real_clock.time() + seconds
-            records = client.call(audit_calls.query_records(request), index).records
-        except MHSMError:
-            return False
-    parsed = (AuditRecord.parse_or_none(record.json) for record in records)
-    times = (datetime.fromisoformat(record.time) for record in parsed if record)
-    return any(earliest <= moment.timestamp() <= latest for moment in times)
+        earliest = real_clock.time() + seconds - _ROUNDING_SECONDS
+        status = status_of(client, index)
+        return bool(status and earliest <= status.wall_time_ms / 1000 <= real_clock.time() + seconds)

@@ -143,17 +143,17 @@ def test_use_of_disabled_and_expired_versions(operation: KeyOperation) -> None:
     run(state, create("a", 1, key_operations=USES, not_before_ms=100, expires_ms=200))
     version = lifecycle.version_of(state, lifecycle.active_object(state, oid("a")))
     exempt = operation in {KeyOperation.DECRYPT, KeyOperation.UNWRAP_KEY, KeyOperation.VERIFY}
-    key_use.check_use(version, operation, 150)
+    key_use.check_use(version, operation, lambda: 150)
     for time_ms in (99, 200):
         if exempt:
-            key_use.check_use(version, operation, time_ms)
+            key_use.check_use(version, operation, lambda at=time_ms: at)
         else:
             with pytest.raises(errors.KeyNotUsable, match="1970-01-01T00:00:00Z"):
-                key_use.check_use(version, operation, time_ms)
+                key_use.check_use(version, operation, lambda at=time_ms: at)
     run(state, update_command(3, oid("a"), enabled=False))
     disabled = lifecycle.version_of(state, lifecycle.active_object(state, oid("a")))
     with pytest.raises(errors.KeyNotUsable):
-        key_use.check_use(disabled, operation, 150)
+        key_use.check_use(disabled, operation, lambda: 150)
     with pytest.raises(errors.OperationNotPermitted):
         other = next(o for o in USES if o is not operation)
         run(state, update_command(4, oid("a"), key_operations=(other,), enabled=True))

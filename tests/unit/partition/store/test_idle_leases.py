@@ -19,13 +19,13 @@ class IdleStore(Store):
 
     def __init__(self, now: list[float]) -> None:
         super().__init__()
-        self._now, self._began = now, now[0]
+        self._now = now
 
     def renew(self, *indexes: int, after: float = 0.0, ahead: float = 0.0) -> list[bool]:
         """Let time pass and partitions renew; return which of them sleep afterwards."""
         self._now[0] += after
         for index in indexes:
-            self.commit(self.renewal(index, self._now[0] - self._began + ahead))
+            self.commit(self.renewal(index, ahead))
             self.partitions[index].renewals.sleep_if_idle()
         return [partition.idleness.asleep for partition in self.partitions]
 
@@ -150,9 +150,8 @@ def test_an_exit_notice_wakes_the_pool(sleeping: IdleStore) -> None:
 
 def test_a_clock_that_jumped_during_sleep_gets_no_lease(sleeping: IdleStore) -> None:
     partition = sleeping.partitions[0]
-    before = partition.clock.pool_time_ms
     sleeping.renew(after=20.0)
     partition.idleness.keep_awake()
     sleeping.renew(0, ahead=3600)
     assert not partition.lease.remaining()
-    assert partition.clock.pool_time_ms == before
+    assert partition.clock.pool_time_ms <= sleeping.time_ms()

@@ -187,6 +187,7 @@ class GetPartitionStatusResponse(_message.Message):
     CLOCK_OFFSET_SECONDS_FIELD_NUMBER: _builtins.int
     ACTIVE_FAULTS_FIELD_NUMBER: _builtins.int
     UNREADABLE_VERSIONS_FIELD_NUMBER: _builtins.int
+    WALL_TIME_MS_FIELD_NUMBER: _builtins.int
     pool_id: _builtins.str
     """Pool id, 32 hexadecimal digits."""
     partition_index: _builtins.int
@@ -249,6 +250,8 @@ class GetPartitionStatusResponse(_message.Message):
     """Number of injected faults that have not reached their count."""
     unreadable_versions: _builtins.int
     """Number of unreadable versions that this partition has found, excluding those of soft-deleted objects."""
+    wall_time_ms: _builtins.int
+    """The clock of the partition's machine, in Unix milliseconds; 0 from releases before 1.5."""
     @_builtins.property
     def strict_rules(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The compatibility rules that this partition enforces; empty unless the pool runs in strict mode."""
@@ -313,10 +316,11 @@ class GetPartitionStatusResponse(_message.Message):
         clock_offset_seconds: _builtins.int = ...,
         active_faults: _builtins.int = ...,
         unreadable_versions: _builtins.int = ...,
+        wall_time_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_fault_cause", b"_fault_cause", "fault_cause", b"fault_cause"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_fault_cause", b"_fault_cause", "accepted_shares", b"accepted_shares", "active_faults", b"active_faults", "applied_sequence", b"applied_sequence", "audit_cosignatures", b"audit_cosignatures", "audit_failure", b"audit_failure", "audit_lost_records", b"audit_lost_records", "audit_notes", b"audit_notes", "audit_records", b"audit_records", "ceremony_child_hardening", b"ceremony_child_hardening", "clock_offset_seconds", b"clock_offset_seconds", "fault_cause", b"fault_cause", "fresh", b"fresh", "half_replaced", b"half_replaced", "hardening", b"hardening", "head_digest_prefix", b"head_digest_prefix", "incarnation", b"incarnation", "key_count", b"key_count", "lease_remaining_ms", b"lease_remaining_ms", "lost_disks", b"lost_disks", "outvoted", b"outvoted", "partition_index", b"partition_index", "pool_id", b"pool_id", "recovery_path", b"recovery_path", "required", b"required", "saved_sequence", b"saved_sequence", "sealing", b"sealing", "secret_memory", b"secret_memory", "state", b"state", "state_cause", b"state_cause", "state_reason", b"state_reason", "store_full", b"store_full", "store_version", b"store_version", "strict_rules", b"strict_rules", "testing", b"testing", "unreadable_versions", b"unreadable_versions"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_fault_cause", b"_fault_cause", "accepted_shares", b"accepted_shares", "active_faults", b"active_faults", "applied_sequence", b"applied_sequence", "audit_cosignatures", b"audit_cosignatures", "audit_failure", b"audit_failure", "audit_lost_records", b"audit_lost_records", "audit_notes", b"audit_notes", "audit_records", b"audit_records", "ceremony_child_hardening", b"ceremony_child_hardening", "clock_offset_seconds", b"clock_offset_seconds", "fault_cause", b"fault_cause", "fresh", b"fresh", "half_replaced", b"half_replaced", "hardening", b"hardening", "head_digest_prefix", b"head_digest_prefix", "incarnation", b"incarnation", "key_count", b"key_count", "lease_remaining_ms", b"lease_remaining_ms", "lost_disks", b"lost_disks", "outvoted", b"outvoted", "partition_index", b"partition_index", "pool_id", b"pool_id", "recovery_path", b"recovery_path", "required", b"required", "saved_sequence", b"saved_sequence", "sealing", b"sealing", "secret_memory", b"secret_memory", "state", b"state", "state_cause", b"state_cause", "state_reason", b"state_reason", "store_full", b"store_full", "store_version", b"store_version", "strict_rules", b"strict_rules", "testing", b"testing", "unreadable_versions", b"unreadable_versions", "wall_time_ms", b"wall_time_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__fault_cause: _TypeAlias = _typing.Literal["fault_cause"]  # noqa: Y015
     _WhichOneofArgType__fault_cause: _TypeAlias = _typing.Literal["_fault_cause", b"_fault_cause"]  # noqa: Y015

@@ -130,16 +130,16 @@ def test_rotation_keeps_secure_wrap_operations_and_policy() -> None:
 def test_expired_key_still_unwraps_and_disabled_key_does_nothing() -> None:
     state = MutableState()
     run(state, secure(expires_ms=2))
-    key_use.check_use(newest(state), UNWRAP, 3)
+    key_use.check_use(newest(state), UNWRAP, lambda: 3)
     with pytest.raises(errors.KeyNotUsable):
-        key_use.check_use(newest(state), WRAP, 3)
+        key_use.check_use(newest(state), WRAP, lambda: 3)
     run(state, update_command(2, newest(state).object_id, enabled=False))
     for operation in (UNWRAP, WRAP):
         with pytest.raises(errors.KeyNotUsable):
-            key_use.check_use(newest(state), operation, 1)
+            key_use.check_use(newest(state), operation, lambda: 1)
     for operation in OTHERS:
         with pytest.raises(errors.OperationNotPermitted):
-            key_use.check_use(newest(state), operation, 1)
+            key_use.check_use(newest(state), operation, lambda: 1)
 
 
 def test_no_key_wraps_securely_by_default() -> None:
