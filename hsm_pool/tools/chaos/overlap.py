@@ -17,9 +17,10 @@ from hsm_pool.tools.chaos.injector import FaultInjector
 from hsm_pool.tools.chaos.result import FaultRecord, Overlap
 from hsm_pool.tools.chaos.under_test import PARTITIONS
 
-_ALONE_SECONDS: Final = (0.5, 4.0)
-_TOGETHER_SECONDS: Final = (0.5, 4.0)
-"""Either period can outlast a lease."""
+_SHORT_SECONDS: Final = (0.3, 1.5)
+_LONG_SECONDS: Final = (4.5, 6.0)
+"""Enough for an election and the expiry of a lease, after which writes succeed without the victim."""
+_LONG_SHARE: Final = 0.3
 _REPAIR_SECONDS: Final = (0.0, 3.0)
 """How far an operator's repair gets before the second fault begins."""
 _RECOVERY_SHARE: Final = 0.25
@@ -93,7 +94,7 @@ class OverlapInjector(FaultInjector):
         pair.append(first)
         number = len(self.injected)
         if first.active.lasts:
-            self._stop.wait(rng.uniform(*_ALONE_SECONDS))
+            self._hold(rng, is_long=classes[1] == "disk")  # a disk matters most while another one lags
         first.observe()  # the second fault may hide the effect
         overlap: Overlap | None = Overlap(number, "fault")
         if not first.active.lasts or rng.random() < _RECOVERY_SHARE:
@@ -107,8 +108,12 @@ class OverlapInjector(FaultInjector):
         pair.append(second)
         second.record.overlap = overlap
         if second.active.lasts or not first.has_ended:
-            self._stop.wait(rng.uniform(*_TOGETHER_SECONDS))
+            self._hold(rng)
         second.observe()
+
+    def _hold(self, rng: random.Random, *, is_long: bool = False) -> None:
+        seconds = _LONG_SECONDS if is_long or rng.random() < _LONG_SHARE else _SHORT_SECONDS
+        self._stop.wait(rng.uniform(*seconds))
 
     def _begin_class(self, name: str, beside: str, rng: random.Random) -> _Injected:
         faults = [f for f in self._faults if CLASS_OF[f.name] == name and _may_overlap(beside, f.name)]

@@ -158,7 +158,7 @@ def test_use_of_disabled_and_expired_versions(operation: KeyOperation) -> None:
         other = next(o for o in USES if o is not operation)
         run(state, update_command(4, oid("a"), key_operations=(other,), enabled=True))
         key_use.check_use(
-            lifecycle.version_of(state, lifecycle.active_object(state, oid("a"))), operation, 150
+            lifecycle.version_of(state, lifecycle.active_object(state, oid("a"))), operation, lambda: 150
         )
 
 
