@@ -12,6 +12,7 @@ import pytest
 from hsm_pool.tools.chaos import Plan, hosts, own_disk
 from hsm_pool.tools.chaos.faults import FAULTS
 from hsm_pool.tools.chaos.faults.links import LINKS
+from hsm_pool.tools.chaos.faults.power import POWER
 from hsm_pool.tools.chaos.injector import FaultInjector
 from hsm_pool.tools.chaos.plan import REGION_FAULTS
 from hsm_pool.tools.chaos.run import _temporary_pool
@@ -20,7 +21,7 @@ from tests.support.running_pool import ROOT, until
 pytestmark = [pytest.mark.full, pytest.mark.chaos, pytest.mark.independent, pytest.mark.timeout(1800)]
 
 GROUPS = {
-    "hosts": tuple(fault.name for fault in LINKS),
+    "hosts": tuple(fault.name for fault in (*LINKS, *POWER)),
     "regions": REGION_FAULTS,
     "root": ("failing-sync", "full-disk", "power-cut"),
 }

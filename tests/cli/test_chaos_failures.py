@@ -15,6 +15,7 @@ from click.testing import CliRunner
 from hsm_pool.cli.tools.chaos_command import chaos
 from hsm_pool.client.data_directory import DirectoryRefused
 from hsm_pool.errors import PermissionDenied
+from tests.support.running_pool import mhsm
 
 _GIBIBYTE = 1024**3
 
@@ -64,3 +65,10 @@ def test_a_failure_of_the_command_has_its_own_exit_code(
     monkeypatch.setenv("GRPC_VERBOSITY", "NONE")  # the command sets it; this restores it afterwards
     result = CliRunner().invoke(chaos, ["--output", str(tmp_path / "report")])
     assert (result.exit_code, message in result.stderr) == (8, True), result.output
+
+
+def test_an_operators_directory_is_rejected_with_the_reason(tmp_path: Path) -> None:
+    addresses = [f"--address=127.0.0.{number}" for number in (1, 2, 3)]
+    mhsm("machines", "create", *addresses, "--output-dir", str(tmp_path / "hsm"))
+    result = CliRunner().invoke(chaos, [f"--data-dir={tmp_path}/hsm/operator", f"--output={tmp_path}/report"])
+    assert (result.exit_code, "runs on three machines" in result.stderr) == (2, True), result.output

@@ -12,6 +12,7 @@ from tests.mutants.mutant import Mutant
 
 _RUN = "tests/chaos/test_runs.py::test_the_pool_keeps_its_promises"
 _KILLS, _PAUSES, _OPERATORS = f"{_RUN}[kills]", f"{_RUN}[pauses]", f"{_RUN}[operators]"
+_OVERLAP = "tests/chaos/test_overlap.py::test_the_guarantees_hold"
 _REUSED = {mutant.name: mutant for module in (guarantee_mutants, name_mutants) for mutant in module.MUTANTS}
 
 
@@ -76,5 +77,16 @@ MUTANTS: tuple[Mutant, ...] = (
         "    if not version.enabled:\n",
         "    if not version.object_id:\n",
         (_PAUSES,),
+    ),
+    Mutant(
+        "chaos detects that one clock sets the pool time after a gap in the renewals",
+        "G2",
+        "hsm_pool/partition/store/clock.py",
+        "        self._reports[index] = (offset, now)\n",
+        "        self._reports[index] = (offset, now)\n"
+        "        if self.agreed_time_ms() is None:\n"
+        "            self.pool_time_ms = max(self.pool_time_ms, wall_time_ms)\n",
+        (f"{_OVERLAP}[clocks]",),
+        fails_with=r"wrong answer: partition \d (used|denied) chaos-dated",
     ),
 )

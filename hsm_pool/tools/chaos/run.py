@@ -298,13 +298,12 @@ class _Run:
         return Verdict.UNKNOWN if self._worker_errors or self._inconclusive else Verdict.VALID
 
     def _check_pool(self) -> None:
-        connection = self._pool.connection
-        if not all(entry.is_here for entry in connection.partitions):
+        if not self._pool.has_all_nodes():
             raise PlanRefused(
                 "this pool runs on three machines, whose processes and disks cannot be reached from here; "
                 "use --hosts instead of --data-dir to test a pool on simulated machines"
             )
-        if self._plan.overlap and connection.attended:
+        if self._plan.overlap and self._pool.connection.attended:
             raise PlanRefused("--overlap needs an unattended pool, because two faults can lock the pool")
         if self._plan.overlap and len(self._pool.regions()) > 1:
             raise PlanRefused("--overlap needs a pool with one region")

@@ -76,6 +76,10 @@ class PoolUnderTest:
     def client(self, name: str = "application", **options: Any) -> Pool:
         return Pool(self.connection, name, **options)
 
+    def has_all_nodes(self) -> bool:
+        """Return whether the processes and files of all nodes are on this machine."""
+        return all(entry.is_here for entry in self.connection.partitions)
+
     def regions(self) -> list[PoolUnderTest]:
         """Return this pool, followed by its Managed HSM's other region if that is running."""
         regions = [self]
