@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Final
 
-from hsm_pool.tools.chaos.faults.classes import CLASS_OF, DISK_LOSSES
+from hsm_pool.tools.chaos.faults.classes import CLASS_OF, DISK_LOSSES, OUTAGES
 from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault
 from hsm_pool.tools.chaos.injector import FaultInjector
 from hsm_pool.tools.chaos.result import FaultRecord, Overlap
@@ -97,7 +97,8 @@ class OverlapInjector(FaultInjector):
             self._hold(rng, is_long=classes[1] == "disk")  # a disk matters most while another one lags
         first.observe()  # the second fault may hide the effect
         overlap: Overlap | None = Overlap(number, "fault")
-        if not first.active.lasts or rng.random() < _RECOVERY_SHARE:
+        lacks_target = first.record.name in OUTAGES and classes[1] not in {"link", "clock"}
+        if not first.active.lasts or rng.random() < _RECOVERY_SHARE or lacks_target:
             self._end(first, operators)
             if first.record.name in DISK_LOSSES:
                 self._stop.wait(rng.uniform(*_REPAIR_SECONDS))

@@ -10,6 +10,8 @@ from hsm_pool.tools.chaos.faults.signals import SIGNALS
 
 DISK_LOSSES: Final = ("lost-disk", "flipped-octets", "lost-host")
 """The guarantees cover only one of these at a time."""
+OUTAGES: Final = ("power-off-all", "lost-host")
+"""No process runs while one of these is active."""
 
 CLASS_OF: Final = {
     **{fault.name: fault.name.partition("-")[0] for fault in SIGNALS if fault.name != "kill-pool"},
