@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from typing import Final
 
@@ -16,9 +16,17 @@ from hsm_pool.tools.chaos.faults.links import needs_hosts
 from hsm_pool.tools.chaos.on_hosts import SOURCES, PoolOnHosts
 from hsm_pool.tools.chaos.under_test import PARTITIONS, PoolUnderTest, serves
 
-_LAST_HOST_SECONDS: Final = 10.0
-"""How long the last host stays off if the first two do not serve."""
+_START_SECONDS: Final = 30.0
+_LAST_HOST_SECONDS: Final = 8.0
+"""How long the last host stays off if the first two respond but do not serve."""
 _POLL_SECONDS: Final = 0.5
+_SERVE_SECONDS: Final = 2.0
+
+
+def _wait_until(condition: Callable[[], bool], seconds: float) -> None:
+    deadline = real_clock.monotonic() + seconds
+    while not condition() and real_clock.monotonic() < deadline:
+        time.sleep(_POLL_SECONDS)
 
 
 def _cut_power(pool: PoolOnHosts, indexes: Iterable[int]) -> list[int]:
@@ -47,12 +55,11 @@ def _power_off_all(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     def end() -> None:
         pool.boot(first)
         pool.boot(second)
-        # Two hosts are a quorum. Let the clients see what they serve without the third.
-        deadline = real_clock.monotonic() + _LAST_HOST_SECONDS
-        is_serving = False
-        while not (is_serving or pool.hosts.is_on(last)) and real_clock.monotonic() < deadline:
-            is_serving = any(map(serves, pool.statuses()))
-            time.sleep(_POLL_SECONDS)
+        if not pool.hosts.is_on(last):
+            # Two hosts are a quorum. Let the clients see what they serve without the third.
+            _wait_until(lambda: sum(map(bool, pool.statuses())) > 1, _START_SECONDS)
+            _wait_until(lambda: any(map(serves, pool.statuses())), _LAST_HOST_SECONDS)
+            time.sleep(_SERVE_SECONDS)
         pool.boot(last)
 
     victims = f"all hosts, which start in the order {first}, {second}, {last}"
