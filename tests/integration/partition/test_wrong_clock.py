@@ -10,6 +10,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from hsm_pool.client import calls
+from hsm_pool.client.pool import Pool
 from hsm_pool.errors import KeyNotUsable, NotFresh
 from hsm_pool.tools.chaos.moved_clock import moved_clock
 from tests.support.running_pool import mhsm, until
@@ -38,7 +39,7 @@ def test_a_fast_clock_across_a_restart(make_pool, officers, tmp_path):
     named = re.findall(r"partition (\d): the clock of \S+ is 7\S+ s ahead", mhsm(*status, check=False).stdout)
     assert named == ["2"]
     # A fast clock must not reject a token as expired, so the partition does not judge any.
-    with pool.client(partition=2, token="any") as client, pytest.raises(NotFresh, match="clock"):
+    with Pool(pool.connection, partition=2, token="any") as client, pytest.raises(NotFresh, match="clock"):
         client.partition_status(2)
 
     before = pool.status(2).incarnation
