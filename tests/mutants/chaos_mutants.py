@@ -89,4 +89,14 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_OVERLAP}[clocks]",),
         fails_with=r"wrong answer: partition \d (used|denied) chaos-dated",
     ),
+    Mutant(
+        "chaos detects that a restored machine's empty etcd member votes",
+        "G1",
+        "hsm_pool/node/etcd/store_disk.py",
+        "            return self._allowed and not self.lost\n",
+        "            return True\n",
+        (f"{_OVERLAP}[disks]",),
+        elsewhere=(("hsm_pool/node/etcd/store_disk.py", "store_member.has_own_machine(settings)", "False"),),
+        fails_with="stale operation|lost write|unexpected refusal: Write",
+    ),
 )

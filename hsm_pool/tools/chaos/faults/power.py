@@ -17,7 +17,7 @@ from hsm_pool.tools.chaos.on_hosts import SOURCES, PoolOnHosts
 from hsm_pool.tools.chaos.under_test import PARTITIONS, PoolUnderTest, serves
 
 _START_SECONDS: Final = 30.0
-_LAST_HOST_SECONDS: Final = 8.0
+_LAST_HOST_SECONDS: Final = 20.0
 """How long the last host stays off if the first two respond but do not serve."""
 _POLL_SECONDS: Final = 0.5
 _SERVE_SECONDS: Final = 2.0
