@@ -10,6 +10,7 @@ _JOURNAL = "hsm_pool/partition/core/regions/journal.py"
 _PROPERTIES = "tests/unit/partition/core/regions/test_convergence.py"
 _SCHEDULES = (f"{_PROPERTIES}::test_regions_converge_and_lose_no_version",)
 _FAULTS = "tests/unit/partition/core/regions/test_schedules.py"
+_INTERNAL = "tests/unit/partition/core/regions/test_internal_writes.py"
 _CHAOS = ("tests/chaos/test_regions.py::test_two_regions_keep_their_promises",)
 
 MUTANTS: tuple[Mutant, ...] = (
@@ -76,5 +77,13 @@ MUTANTS: tuple[Mutant, ...] = (
         "        if isinstance(command, RecoverDeletedObject):\n",
         "        if not command:\n",
         (f"{_FAULTS}::test_no_scheduled_purge_destroys_a_key_that_was_recovered_unseen",),
+    ),
+    Mutant(
+        "a disabling that a recovery repeats can be skipped",
+        "G1",
+        _JOURNAL,
+        "        is_repeated = write.restates == earlier.number\n",
+        "        is_repeated = False\n",
+        (f"{_INTERNAL}::test_a_disabling_survives_both_recoveries_wherever_the_delivery_pauses",),
     ),
 )

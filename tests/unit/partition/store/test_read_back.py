@@ -9,7 +9,16 @@ import pytest
 
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import WriteNotVerified
-from hsm_pool.partition.core.model import POOL, ObjectRecord, ObjectVersion, SecretPayload, name_of
+from hsm_pool.partition.core.model import (
+    POOL,
+    JournalRecord,
+    ObjectRecord,
+    ObjectVersion,
+    SecretPayload,
+    Write,
+    name_of,
+)
+from hsm_pool.partition.runtime import peer_reads
 from hsm_pool.partition.store import chain, codec, read_back, sealing
 from hsm_pool.partition.store.confirmations import Confirmations
 from hsm_pool.partition.store.renewals import Renewals
@@ -129,3 +138,31 @@ def test_an_update_does_not_store_what_a_faulty_decoder_returned(snapshot, monke
     )
     with pytest.raises(WriteNotVerified, match="previous value"):
         update()
+
+
+def test_a_misread_version_does_not_reach_the_other_region(snapshot, monkeypatch):
+    stored = version(0, {"a": "b"})
+    material = sealing.seal_material(
+        snapshot.keys, stored.object_id, stored.version_id, stored.payload, SecretBytes(b"key")
+    )
+    name = name_of(stored)
+    history = StoreHistory(snapshot.keys, snapshot.keys)
+    history.commit({POOL: pool_of(1), name: replace(stored, sealed_material=material)}, header_of(1))
+    journal = JournalRecord("key/key-0", 1, (Write(f"enabled/{stored.version_id}", value=True, restates=0),))
+    recovery = {name_of(journal): journal}
+    sound = loaded(history, retains_sealed=True).snapshot
+    assert peer_reads.failed_reads(sound, [name]) == []
+    assert read_back.build_verified(sound, 0, recovery, [b"audit"])
+
+    real = codec.decode
+    monkeypatch.setattr(
+        codec,
+        "decode",
+        lambda kind, body: (
+            replace(real(kind, body), tags={}) if kind == codec.KEY_VERSION else real(kind, body)
+        ),
+    )
+    faulty = loaded(history, retains_sealed=True).snapshot
+    assert peer_reads.failed_reads(faulty, [name]) == [name]
+    with pytest.raises(WriteNotVerified, match="previous value of a record of type version"):
+        read_back.build_verified(faulty, 0, recovery, [b"audit"])

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from hsm_pool import limits
-from hsm_pool.errors import BackupRefused, PartitionStarting, PermissionDenied, RegionState
+from hsm_pool.errors import BackupRefused, PartitionStarting, PermissionDenied, RegionState, WriteNotVerified
 from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.access.vault_access import VAULT_ADMINISTRATOR
 from hsm_pool.partition.core.commands import (
@@ -23,8 +25,16 @@ from hsm_pool.partition.core.commands import (
     StartRestore,
     UpdateSettings,
 )
-from hsm_pool.partition.core.model import REFILL, RESTORE, RoleAssignment, VaultRecord, estimated_bytes
+from hsm_pool.partition.core.model import (
+    REFILL,
+    RESTORE,
+    RoleAssignment,
+    VaultRecord,
+    estimated_bytes,
+    name_of,
+)
 from hsm_pool.partition.core.regions import catch_up, journal
+from hsm_pool.partition.store import codec
 from tests.unit.partition.core.regions.pair import LINK_ID, join, new_pair, new_primary, synchronize
 
 MINUTE_MS = 60_000
@@ -374,3 +384,23 @@ def test_scheduled_work_waits_for_due_changes_but_not_for_a_silent_region():
     assert [waiting.must_wait(primary.state, now) for now in (10, 14, 15, 16)] == [True, True, False, False]
     primary.run(AdvanceClock(MINUTE_MS))
     assert [waiting.must_wait(primary.state, now) for now in (20, 24, 25, 26)] == [True, True, False, False]
+
+
+def test_a_receiver_does_not_store_what_its_faulty_decoder_returned(monkeypatch):
+    primary, extension = new_pair()
+    primary.create("k")
+    message = primary.send()
+    real = codec.decode_version
+    monkeypatch.setattr(codec, "decode_version", lambda sent: replace(real(sent), created_ms=5))
+    with pytest.raises(WriteNotVerified):
+        extension.receive(message)
+
+
+def test_an_update_repairs_a_version_that_arrived_as_a_placeholder():
+    primary, extension = new_pair()
+    primary.create("k")
+    synchronize(primary, extension)
+    extension.state = extension.state.apply({name_of(extension.version("k")): None})
+    primary.update("k", tags={"a": "b"})
+    synchronize(primary, extension)
+    assert extension.contents() == primary.contents()
