@@ -127,7 +127,8 @@ class Renewals:
         self.peers.observe_level(renewal)
         if renewal.epoch != snapshot.keys.epoch:
             return False
-        _check_same_history(renewal, snapshot.head)
+        if from_watch:
+            _check_same_history(renewal, snapshot.head)
         self.idleness.observe_renewal(renewal.partition_index, idle=renewal.idle, from_watch=from_watch)
         if from_watch:  # before the lease starts, because requests read both without the lock
             self.clock.observe_renewal(renewal.partition_index, renewal.wall_time_ms)
@@ -139,6 +140,12 @@ class Renewals:
             self.turns.observe_renewal(renewal)
         self.peers.observe_renewal(renewal, from_watch=from_watch)
         return True
+
+    def check_history(self, values: Iterable[bytes], head: Head) -> None:
+        """Raise Tampered if a reload confirms that a stored renewal belongs to another history."""
+        for renewal in map(self.parse, values):
+            if renewal.epoch == head.epoch:
+                _check_same_history(renewal, head)
 
     def load(self, values: Iterable[bytes]) -> None:
         """Process the renewals that a full load from etcd found."""

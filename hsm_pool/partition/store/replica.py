@@ -164,12 +164,16 @@ class Replica:
         pool = loaded.state.pool()
         if known is None:
             self._check_first_start(values, pool)
+        renewals = [value for key, value in values.items() if key.startswith(chain.FRESH_PREFIX)]
         if self.revision == 0:
             self._check_boot_count(values, pool)
+        else:
+            # A start skips this check, so that one history can be backed up while the other's machine is off.
+            self.renewals.check_history(renewals, loaded.head)
         with self._monitor:
             self._applied.load(revision, values, loaded)
             self.lease.surrender()
-            self.renewals.load(value for key, value in values.items() if key.startswith(chain.FRESH_PREFIX))
+            self.renewals.load(renewals)
             self._observe_membership()
             self.peers.observe_load(loaded.head.sequence)
             self._monitor.notify_ready()

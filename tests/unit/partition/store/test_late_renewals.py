@@ -321,3 +321,8 @@ def test_a_renewal_from_another_history_is_detected(now, own_writes):
         schedule.commit(renewal(schedule))
     with pytest.raises(Tampered, match="members disagree"):
         schedule.load(READER)
+    schedule.watching.clear()
+    del schedule.replicas[HOLDER]
+    schedule.start(READER)
+    schedule.renew(READER)
+    assert schedule.replicas[READER].lease.remaining()
