@@ -207,6 +207,8 @@ class BackupRefused(RequestError):
     """
 
     reason = "BACKUP_REFUSED"
+    WRONG_KEY: ClassVar[str] = "wrong_backup_key"
+    """The ``cause`` metadata if the pool is at fault: its backup key does not match its security domain."""
 
 
 class StateError(MHSMError):

@@ -65,6 +65,8 @@ def install() -> None:
 
 def omit_officers() -> None:
     """Replace the security domain file with the fields that a rotation needs."""
-    recovery_key = X25519PrivateKey.from_private_bytes(bytes(32)).public_key().public_bytes_raw()
-    domain = SimpleNamespace(pool_id=POOL_ID, generation=1, recovery_public_key=recovery_key)
+    public_key = X25519PrivateKey.from_private_bytes(bytes(32)).public_key().public_bytes_raw()
+    domain = SimpleNamespace(
+        pool_id=POOL_ID, generation=1, recovery_public_key=public_key, backup_public_key=public_key
+    )
     container.parse = lambda _: domain

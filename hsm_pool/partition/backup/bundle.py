@@ -78,6 +78,7 @@ class Manifest:
     snapshot: Snapshot
     part_digests: tuple[bytes, ...]
     content_key: ContentKey
+    generation: int
 
 
 class ContentKey:
@@ -200,6 +201,7 @@ def _verify_manifest(fields: dict[str, Any], pool_id: str, key_of: KeyOf, form: 
         ),
         tuple(decode(digest, 32) for digest in parts),
         ContentKey(backup_id, content_key),
+        domain.generation,
     )
 
 

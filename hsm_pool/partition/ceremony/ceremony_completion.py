@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from hsm_pool import limits
 from hsm_pool.common.secret import SecretBytes
+from hsm_pool.errors import CeremonyState
 from hsm_pool.partition.ceremony import epochs
 from hsm_pool.partition.ceremony.ceremony_attempts import Attempt, Purpose
 from hsm_pool.partition.core.commands import ReplaceSecurityDomain
@@ -32,6 +33,10 @@ def complete(
     match attempt.purpose:
         case Purpose.RECOVERY if result.pool_keys_secret:
             keys = PoolKeys(partition.settings.pool_id, SecretBytes(result.pool_keys_secret))
+            header = partition.status.header
+            if header is not None and not keys.holds(header.sealed_epoch.epoch):
+                # With outdated keys, the partition could neither serve nor be unlocked again.
+                raise CeremonyState("the pool's keys were rotated during this ceremony; start again")
             partition.lifecycle.adopt(keys, "quorum")
         case Purpose.ACTIVATION | Purpose.RECOVERY:
             backup_key = SecretBytes(result.backup_private_key)

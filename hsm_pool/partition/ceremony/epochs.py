@@ -19,7 +19,7 @@ from hsm_pool.partition.core.cluster.epochs import held_by_enough
 from hsm_pool.partition.core.commands import ActivateEpoch, ProposeEpoch, ReplaceSecurityDomain
 from hsm_pool.partition.core.state import Changes
 from hsm_pool.partition.deadline import Deadline
-from hsm_pool.partition.runtime import pool_header
+from hsm_pool.partition.runtime import backup_keys, pool_header
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.serving import Serving
 from hsm_pool.partition.store.committer import Mutation, Requester
@@ -75,11 +75,11 @@ def begin(
         generation=domain.generation,
         security_domain_file=new.file,
         activation_request_digest=new.request_digest,
-        sealed_epoch=sealed(domain, keys, keys.epoch),
         recovery_public_key=domain.recovery_public_key,
         azure_security_domain_file=new.azure_file,
         unconfirmed=unconfirmed,
     )
+    _seal_into(header, keys, keys.epoch)
     partition.activation.activate(header, keys, operation, inherited)
 
 
@@ -93,6 +93,7 @@ def rotate(
 
     Raises:
         CeremonyState: A concurrent change interfered, or a serving partition did not receive the key.
+        BackupRefused: The backup key does not match the security domain.
         CommitUnknown: The final commit timed out. The pool's status shows whether it took effect.
     """
     status = partition.status
@@ -106,11 +107,6 @@ def rotate(
     keys = serving.keyring().with_epoch(epoch, generation, new.backup_key if new else None)
     if new:
         keys = keys.with_backup_keys(new.earlier_backup_keys)
-    # Store the key only after the proposal commits: two partitions may have proposed the same epoch.
-    proposal = Mutation(ProposeEpoch(epoch, partition.settings.index), requester.access, requester.operation)
-    serving.committer.submit(proposal, Deadline.after(limits.MUTATION_SECONDS_MAX))
-    partition.lifecycle.add_keys(keys)
-    _await_holders(serving, epoch)
     header = record_pb2.PoolHeader()
     header.CopyFrom(old)
     if new:
@@ -119,13 +115,25 @@ def rotate(
         header.azure_security_domain_file = new.azure_file
         header.recovery_public_key = new.domain.recovery_public_key
         header.activation_request_digest = new.request_digest or header.activation_request_digest
-    domain = new.domain if new else container.parse(header.security_domain_file)
-    header.sealed_epoch.CopyFrom(sealed(domain, keys, epoch))
+    _seal_into(header, keys, epoch)
+    # Store the key only after the proposal commits: two partitions may have proposed the same epoch.
+    proposal = ProposeEpoch(epoch, partition.settings.index, old_header_digest)
+    serving.committer.submit(
+        Mutation(proposal, requester.access, requester.operation), Deadline.after(limits.MUTATION_SECONDS_MAX)
+    )
+    partition.lifecycle.add_keys(keys)
+    _await_holders(serving, epoch)
     holding_leases, snapshot = serving.replica.peers.lease_holders_and_snapshot()
     drained = snapshot.state.pool().drained
     command = ActivateEpoch(epoch, holding_leases, drained, old_header_digest, pool_header.digest(header))
     commit_header(partition, command, header, requester, Deadline.after(limits.MUTATION_SECONDS_MAX))
     return epoch
+
+
+def _seal_into(header: record_pb2.PoolHeader, keys: PoolKeys, epoch: int) -> None:
+    # A quorum would take keys without the domain's backup key for a forgery, and could not unlock the pool.
+    backup_keys.require_match(keys, header)
+    header.sealed_epoch.CopyFrom(sealed(container.parse(header.security_domain_file), keys, epoch))
 
 
 def sealed(domain: SecurityDomainFile, keys: PoolKeys, epoch: int) -> record_pb2.SealedEpoch:

@@ -105,10 +105,11 @@ class UnverifiedDownload:
             raise NotActivated("no security domain was downloaded")
         if status.holding_keys() is None:
             raise missing_keys_error(status)
+        if generation is not None and generation != header.generation:
+            # Even if the pool is active: the caller's file cannot recover it.
+            raise CeremonyState("this download was replaced by another one")
         if not header.unconfirmed:
             return True
-        if generation is not None and generation != header.generation:
-            raise CeremonyState("this download was replaced by another one")
         confirmed = record_pb2.PoolHeader()
         confirmed.CopyFrom(header)
         confirmed.unconfirmed = False
@@ -117,7 +118,8 @@ class UnverifiedDownload:
             epochs.commit_header(self._partition, command, confirmed, requester, deadline)
         except CeremonyState:
             # A concurrent poll may have confirmed the download first.
-            if self._partition.status.unconfirmed:
+            current = self._partition.status.header
+            if current is None or current.unconfirmed or current.generation != header.generation:
                 raise
             return True
         return False

@@ -239,6 +239,8 @@ class ProposeEpoch:
 
     epoch: int
     holder: int
+    old_header_digest: bytes | None = None
+    """If given, the pool header must still have this digest."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,7 +24,7 @@ from hsm_pool.partition.core.model import POOL, REFILL, REGION, PoolRecord, Refi
 from hsm_pool.partition.core.regions import exchange, journal
 from hsm_pool.partition.core.state import Changes
 from hsm_pool.partition.deadline import Deadline, boot_time
-from hsm_pool.partition.runtime import pool_header
+from hsm_pool.partition.runtime import backup_keys, pool_header
 from hsm_pool.partition.runtime.healing import HealAttempt, KeyProvider
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.store import codec, record_levels
@@ -95,6 +95,8 @@ class Handovers:
         context = _context(is_empty=is_empty)
         offer.provider.verify(request, context)
         serving = self._partition.serving()
+        header = epochs.active_header(self._partition)
+        backup_keys.require_match(serving.keyring(), header)  # a wrong key must not spread
         if is_empty:
             is_primary = self._partition.region().is_primary
             start = StartReplication(is_primary, os.urandom(_LINK_ID_BYTES), offer.region, serving.now_ms())
@@ -112,7 +114,8 @@ class Handovers:
         )
         message.header.ClearField("sealed_epoch")
         for generation, key in serving.keyring().backup_private_keys().items():
-            message.backup_private_keys[generation] = key.reveal()
+            if generation <= message.header.generation:  # a later one was only proposed
+                message.backup_private_keys[generation] = key.reveal()
         return offer.provider.respond(request, context, SecretBytes(message.SerializeToString()))
 
     def accept(self, grant: peer_pb2.HealResponse, operation: Operation) -> None:
@@ -122,23 +125,17 @@ class Handovers:
             raise EvidenceRefused("this partition has not requested a handover, or the request has expired")
         message = record_pb2.Handover.FromString(request.attempt.open_secret(grant).reveal())
         header = message.header
-        keys = {generation: SecretBytes(key) for generation, key in message.backup_private_keys.items()}
-        new = epochs.NewDomain(
-            header.security_domain_file,
-            header.azure_security_domain_file,
-            keys[header.generation],
-            earlier_backup_keys=keys,
-        )
         if request.is_empty:
-            epochs.begin(self._partition, new, operation, inherited=self._inherited(message))
+            epochs.begin(self._partition, _domain(message, 0), operation, inherited=self._inherited(message))
             return
         own = epochs.active_header(self._partition)
+        digest = pool_header.digest(own)
+        new = _domain(message, own.generation)
         requester = Requester(None, operation)
         if header.generation > own.generation:
             # As in the primary, the former officers must not be able to open what is written from now on.
-            epochs.rotate(self._partition, requester, new=new)
+            epochs.rotate(self._partition, requester, digest, new)
         elif header.generation == own.generation and new.file != own.security_domain_file:
-            digest = pool_header.digest(own)
             ceremony_completion.replace_file(self._partition, new.file, new.azure_file, digest, requester)
 
     def _inherited(self, message: record_pb2.Handover) -> Changes:
@@ -164,6 +161,19 @@ class Handovers:
         anchors = TrustAnchors(*(x509.load_pem_x509_certificate(root.encode()) for root in roots))
         self._partition.firmware.refresh()
         return self._partition.verifier.with_anchors(anchors)
+
+
+def _domain(message: record_pb2.Handover, own_generation: int) -> epochs.NewDomain:
+    """Return the sender's domain, with the backup keys of the generations that this region has missed."""
+    header = message.header
+    keys = {generation: SecretBytes(key) for generation, key in message.backup_private_keys.items()}
+    missed = range(own_generation + 1, header.generation)
+    return epochs.NewDomain(
+        header.security_domain_file,
+        header.azure_security_domain_file,
+        keys[header.generation],
+        earlier_backup_keys={generation: key for generation, key in keys.items() if generation in missed},
+    )
 
 
 def _context(*, is_empty: bool) -> bytes:

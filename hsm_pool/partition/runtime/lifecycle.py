@@ -236,9 +236,7 @@ class Lifecycle:
                 if self.status.needs_keys:
                     self._start_runtime(message)
             case _AddKeys(keys):
-                assert self._status.runtime is not None
-                self._status.runtime.replica.add_keys(keys)
-                self._reseal()
+                self._add_keys(keys)
             case _RetrySeal():
                 if self._status.seal_failure:
                     self._reseal()
@@ -255,6 +253,17 @@ class Lifecycle:
             runtime.replica.lease.stop()
         runtime.start()
         _log.info("serving", recovery_path=adopt.recovery_path)
+
+    def _add_keys(self, keys: PoolKeys) -> None:
+        runtime = self._status.runtime
+        assert runtime is not None
+        header = self._status.header
+        active_generation = 0
+        # A keyring without the header's epoch may still have an abandoned proposal's backup key.
+        if header is not None and runtime.keyring().holds(header.sealed_epoch.epoch):
+            active_generation = header.generation
+        runtime.replica.add_keys(keys, active_generation)
+        self._reseal()
 
     def _reseal(self) -> None:
         assert self._status.runtime is not None

@@ -11,6 +11,8 @@ from functools import cache, partial
 from pathlib import Path
 from typing import Final, cast
 
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
+
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import MHSMError
 from hsm_pool.partition.backup import bundle, contents
@@ -103,9 +105,15 @@ def _keyring() -> None:
     expected = {generation: key.reveal() for generation, key in backup_keys.items()}
     listed = {generation: key.reveal() for generation, key in keys.backup_private_keys().items()}
     require(listed == dict(exported.backup_private_keys) == expected, "a backup key is wrong")
+    public_key = X25519PrivateKey.from_private_bytes(expected[2]).public_key().public_bytes_raw()
+    require(keys.backup_public_key(2) == public_key, "a public backup key is wrong")
     require(keys.backup_private_key(4) is None, "an unknown generation has a backup key")
     merged = keys.merged(first.with_epoch(2))
     require(merged.export().equals(keys.export()), "a merge replaces or loses a key")
+    rival = keys.with_epoch(3, 2, backup_keys[1])
+    for active_generation, winner in ((1, rival), (2, keys.merged(rival.with_backup_keys(backup_keys)))):
+        merged = keys.merged(rival, active_generation).merged(keys)
+        require(merged.export().equals(winner.export()), "a merge selects the wrong backup key")
 
 
 def _sealed_material(keys: PoolKeys) -> bytes:

@@ -93,8 +93,8 @@ class AppliedState:
         self._last: tuple[Snapshot, Mapping[str, bytes | None], Decoded] | None = None
         """The arguments and result of the latest :meth:`decode`."""
 
-    def add_keys(self, keys: PoolKeys) -> None:
-        self.snapshot = replace(self.snapshot, keys=self.snapshot.keys.merged(keys))
+    def add_keys(self, keys: PoolKeys, active_generation: int) -> None:
+        self.snapshot = replace(self.snapshot, keys=self.snapshot.keys.merged(keys, active_generation))
 
     def load(self, revision: int, values: Mapping[str, bytes], loaded: loading.LoadedTable) -> None:
         """Replace the records with the verified result of a full load, and audit the missed transactions."""

@@ -146,10 +146,10 @@ class Replica:
         with self._monitor:
             return self._applied.transaction_at(sequence)
 
-    def add_keys(self, keys: PoolKeys) -> None:
+    def add_keys(self, keys: PoolKeys, active_generation: int = 0) -> None:
         """Add keys to the keyring. Only a committed transaction changes the active key-encryption key."""
         with self._monitor:
-            self._applied.add_keys(keys)
+            self._applied.add_keys(keys, active_generation)
 
     def load(self, revision: int, values: Mapping[str, bytes], known: tuple[int, bytes] | None) -> None:
         """Replace the in-memory state with a full copy of the pool's records, read at one etcd revision.

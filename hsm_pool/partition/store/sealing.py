@@ -18,6 +18,7 @@ from typing import NoReturn
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives import constant_time, hashes
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from cryptography.hazmat.primitives.ciphers.aead import AESGCMSIV
 from cryptography.hazmat.primitives.hmac import HMAC
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
@@ -136,13 +137,20 @@ class PoolKeys:
         key = self._backup_private_keys.get(generation)
         return SecretBytes(bytes(key.view()[:KEY_BYTES])) if key else None
 
+    def backup_public_key(self, generation: int) -> bytes | None:
+        key = self._backup_private_keys.get(generation)
+        if key is None:
+            return None
+        return X25519PrivateKey.from_private_bytes(key.view()[:KEY_BYTES]).public_key().public_bytes_raw()
+
     def backup_private_keys(self) -> dict[int, SecretBytes]:
         keys = self._backup_private_keys.items()
         return {generation: SecretBytes(bytes(key.view()[:KEY_BYTES])) for generation, key in keys}
 
     def with_backup_keys(self, keys: Mapping[int, SecretBytes]) -> PoolKeys:
+        """Return a copy with these keys, by generation, in place of any that it has for those generations."""
         added = {generation: _protect(key.reveal()) for generation, key in keys.items()}
-        return self._copy(self._epoch, self._keks, added | self._backup_private_keys)
+        return self._copy(self._epoch, self._keks, self._backup_private_keys | added)
 
     def holds(self, epoch: int) -> bool:
         return epoch in self._keks
@@ -174,16 +182,18 @@ class PoolKeys:
             )
         return self if epoch == self._epoch else self._copy(epoch, self._keks, self._backup_private_keys)
 
-    def merged(self, other: PoolKeys) -> PoolKeys:
-        """Return a keyring with the keys of both this keyring and ``other``. The active key is unchanged.
+    def merged(self, other: PoolKeys, active_generation: int = 0) -> PoolKeys:
+        """Return a keyring with the keys of both this keyring and ``other``. The active epoch is unchanged.
 
-        If both keyrings have a key-encryption key for the same epoch, the one in this keyring is kept.
+        No key-encryption key is replaced, and no backup key up to ``active_generation``.
 
-        If both have a backup key for the same generation of the security domain, the one in ``other`` is
-        used. The two can differ if the creation of that generation was retried, and ``other`` then has the
-        newer key.
+        Several ceremonies may have proposed a backup key for a later generation. Only the latest proposal
+        can be activated, so the key from the keyring with the higher epoch is used.
         """
-        backup_private_keys = self._backup_private_keys | other._backup_private_keys
+        kept = self._backup_private_keys
+        if max(other._keks) > max(self._keks):
+            kept = {generation: key for generation, key in kept.items() if generation <= active_generation}
+        backup_private_keys = self._backup_private_keys | other._backup_private_keys | kept
         return self._copy(self._epoch, other._keks | self._keks, backup_private_keys)
 
     def _copy(

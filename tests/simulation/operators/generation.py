@@ -17,7 +17,7 @@ def generate(seed: int) -> History:
     names = ["primary", "extension"] if start == "extended" else ["primary"]
     # Uneven weights make some histories dense in one or two topics, which rare combinations need.
     weights = {topic: draw.choice([0, 1, 4]) for topic in _TOPICS}
-    weights[keys] = draw.choice([1, 4, 8])
+    weights[keys] = draw.choice([1, 2, 4])
     steps: list[Step] = []
     procedures: list[list[Step]] = []
     if start == "new":
@@ -26,10 +26,11 @@ def generate(seed: int) -> History:
             _sometimes_interrupted(draw, ceremonies.procedure(draw, "primary", each)) for each in purposes
         ]
         steps += [*_interleave(draw, rivals), Step("wait", argument="1")]
-    steps += [Step("create", argument=name) for name in keys.NAMES]
-    steps += [Step("disable", argument=name) for name in keys.NAMES if draw.random() < 0.3]
+    steps += [step for name in keys.NAMES for step in keys.creation(draw, "primary", name)]
     if start == "extended":
         steps.append(Step("synchronize"))
+        if draw.random() < 0.35:
+            procedures.append(regions.conflicts(draw))
     elif draw.random() < 0.2:
         procedures.append([Step("extend"), Step("deliver"), Step("synchronize")])
     else:
@@ -39,7 +40,9 @@ def generate(seed: int) -> History:
         alone = draw.choice([0, len(canary), len(canary)])
         steps += canary[:alone]
         procedures.append(canary[alone:] + rest)
-    for topic in draw.choices(_TOPICS, list(weights.values()), k=draw.randint(4, 10)):
+        if start == "extended":
+            procedures.append(regions.traffic(draw, canary[0].region))
+    for topic in draw.choices(_TOPICS, list(weights.values()), k=draw.randint(3, 9)):
         region = draw.choice(names)
         if topic is ceremonies and draw.random() < 0.7:  # the extension rejects most ceremonies
             region = "primary"

@@ -22,7 +22,7 @@ _images: dict[int, tuple[Published, bytes]] = {}
 class _Source(stand_ins.Omitted):
     """Replaces the TUF client."""
 
-    def fetch(self, version: int) -> tuple[Published, bytes]:
+    def fetch(self, version: int, **_: Any) -> tuple[Published, bytes]:
         return _images[version]
 
     def known(self) -> dict[int, Published]:

@@ -43,12 +43,14 @@ class Ledger:
         self._deliveries: list[Change] = []
         self._synchronizations: list[tuple[int, int]] = []
         self._restored_at = -1
-        self.public_keys: dict[str, object] = {}
+        self.names: set[str] = set()
+        self.public_keys: dict[str, bytes] = {}
 
     @contextmanager
     def change(self, verb: str, region: str, name: str, version: str = "") -> Iterator[Change]:
         change = Change(verb, region, name, version, self._tick())
         self._changes.append(change)
+        self.names.add(name)
         try:
             yield change
         except MHSMError as error:

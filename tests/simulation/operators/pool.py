@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+from collections import defaultdict
 from dataclasses import replace
 from pathlib import Path
 
@@ -62,6 +63,8 @@ class Pool:
         self.journal_lock = stand_ins.Lock()
         """The journal's file lock does not exclude the tasks of one process."""
         self.enclave = EnclaveClient(layout.fabric)
+        self.failed_images: defaultdict[int, set[int]] = defaultdict(set)
+        """By version, the partitions that have reported a fault to the controller."""
         self._snapshot = initial_snapshot(range(3))
 
     def __str__(self) -> str:

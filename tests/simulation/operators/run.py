@@ -124,7 +124,7 @@ class Run:
                     elif node.state == "DRAINED":
                         maintenance.command(Verb.RESUME, world, node)
                     elif pool.store.headers[-1].unconfirmed:
-                        ceremonies.azure_poll(world, node)
+                        ceremonies.confirm_download(node)
             return all(node.serves or node.state == "QUARANTINED" for node in pool.nodes)
 
         assert world.wait(is_back), f"a pool does not return to service: {pool}"

@@ -49,8 +49,13 @@ class BackupService:
     def CheckRestore(
         self, request: backup_pb2.CheckRestoreRequest, call: Call
     ) -> backup_pb2.CheckRestoreResponse:
-        keys, replaced = self._backups.check(call, request.manifest)
-        return backup_pb2.CheckRestoreResponse(keys=keys, keys_replaced=replaced)
+        checked = self._backups.check(call, request.manifest)
+        return backup_pb2.CheckRestoreResponse(
+            keys=checked.keys,
+            keys_replaced=checked.keys_replaced,
+            backup_public_key=checked.public_key,
+            recoverable=checked.is_recoverable,
+        )
 
     def StartRestore(
         self, request: backup_pb2.StartRestoreRequest, call: Call

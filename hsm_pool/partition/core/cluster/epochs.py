@@ -56,6 +56,9 @@ def apply(command: ProposeEpoch | HoldEpoch | ActivateEpoch | ReplaceSecurityDom
     pool = pool_record(view)
     match command:
         case ProposeEpoch():
+            # Peers fetch a proposal's keys, so an outdated ceremony must fail here already.
+            if command.old_header_digest is not None:
+                _check_header(pool, command.old_header_digest)
             if command.epoch != max(pool.epoch, pool.next_epoch) + 1:
                 raise CeremonyState("another key-encryption key was proposed concurrently; start again")
             holders = frozenset({command.holder})

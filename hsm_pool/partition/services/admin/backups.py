@@ -8,7 +8,9 @@ from __future__ import annotations
 import hashlib
 import threading
 import uuid
+from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Generic, TypeVar
 
 from hsm_pool import limits
@@ -44,6 +46,7 @@ from hsm_pool.partition.core.objects import lifecycle, object_names, pool_limits
 from hsm_pool.partition.core.objects.ids import ObjectId
 from hsm_pool.partition.core.state import State, View
 from hsm_pool.partition.deadline import boot_time
+from hsm_pool.partition.runtime import backup_keys
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.serving import Serving
 from hsm_pool.partition.services.pipeline import mutations, named_objects, values
@@ -51,7 +54,7 @@ from hsm_pool.partition.services.pipeline.call import Call, ObjectReference
 from hsm_pool.partition.services.pipeline.mutations import Request
 from hsm_pool.partition.store import record_levels
 from hsm_pool.partition.store.committer import Mutation
-from hsm_pool.partition.store.sealing import PoolKeys
+from mhsm.record.v1.record_pb2 import PoolHeader
 from security_domain import container
 from security_domain.encoding import canonical
 
@@ -82,6 +85,17 @@ class StartedBackup:
     backup_id: str
     parts: int
     keys: int
+
+
+@dataclass(frozen=True, slots=True)
+class CheckedBackup:
+    keys: int
+    keys_replaced: int
+    """The number of existing keys that a full restore would destroy."""
+    public_key: bytes
+    """The public half of the backup key that opened the backup."""
+    is_recoverable: bool | None
+    """Whether its security domain has that key. None for an earlier generation, whose file the pool lacks."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,6 +143,7 @@ class Backups:
 
         Raises:
             RestoreState: A restore is in progress.
+            BackupRefused: The backup key does not match the security domain.
             NotFresh: This partition cannot confirm that its state is current.
         """
         serving = self._partition.serving()
@@ -146,8 +161,7 @@ class Backups:
             head, keys = source.head, all_objects(source.state)
             pool_id = self._partition.settings.pool_id
             snapshot = Snapshot(pool_id, head.sequence, head.digest, len(keys), self._checkpoints())
-            domain = self._domain()
-            sealer = Sealer(backup_id, domain, _backup_key(serving.keyring(), domain))
+            sealer = Sealer(backup_id, *self._domain_and_key(serving))
             backup = _Backup(sealer, snapshot, contents.into_parts([*keys, *assigned]), used_at=boot_time())
             self._make_room()
             self._backups[backup_id] = backup
@@ -216,20 +230,22 @@ class Backups:
 
     # -- restoring -----------------------------------------------------------------------
 
-    def check(self, call: Call, manifest: bytes) -> tuple[int, int]:
+    def check(self, call: Call, manifest: bytes) -> CheckedBackup:
         """Check that this pool can restore a backup, without changing anything.
-
-        Return the number of keys in the backup, and the number of existing keys that a full restore would
-        destroy.
 
         Raises:
             BackupRefused: The manifest is invalid or cannot be decrypted by this pool.
         """
         serving = self._partition.serving()
         opened = self._open(serving, _manifest(manifest))
-        return opened.snapshot.keys, serving.replica.read_all(
-            roles.permitted(call.access(), State.object_count), call.deadline
-        )
+        replaced = serving.replica.read_all(roles.permitted(call.access(), State.object_count), call.deadline)
+        public_key = serving.keyring().backup_public_key(opened.generation)
+        assert public_key is not None
+        domain = container.parse(self._header().security_domain_file)
+        is_recoverable = None
+        if opened.generation == domain.generation:
+            is_recoverable = public_key == domain.backup_public_key
+        return CheckedBackup(opened.snapshot.keys, replaced, public_key, is_recoverable)
 
     def start_restore(self, call: Call, manifest: bytes, request_key: bytes) -> RestoreStatus:
         """Start a full restore. The pool serves no keys until the restore ends.
@@ -396,8 +412,8 @@ class Backups:
             source = serving.replica.snapshot
             head, keys = source.head, source.keys
             snapshot = Snapshot(self._partition.settings.pool_id, head.sequence, head.digest, 1)
-            plaintext, domain = contents.serialize_part(keys, stored), self._domain()
-            return bundle.seal_object_backup(domain, _backup_key(keys, domain), snapshot, plaintext.reveal())
+            plaintext = contents.serialize_part(keys, stored)
+            return bundle.seal_object_backup(*self._domain_and_key(serving), snapshot, plaintext.reveal())
 
         decision = roles.permitted(call.access_to_object(target), decide)
         conflict_message = f"{target.object_id.label} or the caller's roles kept changing during the backup"
@@ -416,8 +432,9 @@ class Backups:
         Raises:
             BackupRefused: The backup is invalid, empty or cannot be decrypted by this pool.
         """
-        keys = self._partition.serving().keyring()
-        plaintext = bundle.open_object_backup(backup, self._domain().pool_id, keys.backup_private_key)
+        serving = self._partition.serving()
+        plaintext = self._decrypt(serving, bundle.open_object_backup, backup)
+        keys = serving.keyring()
         entries = [entry for entry in contents.parse_part(keys, plaintext) if isinstance(entry, StoredObject)]
         if not entries:
             raise BackupRefused("the backup is empty")
@@ -475,15 +492,36 @@ class Backups:
 
     # -- shared --------------------------------------------------------------------------
 
-    def _domain(self) -> Domain:
+    def _header(self) -> PoolHeader:
+        """Call this before reading the keyring, which then has the keys of the header's generation."""
         self._partition.lifecycle.await_header()
         header = self._partition.status.header
         assert header is not None
+        return header
+
+    def _domain_and_key(self, serving: Serving) -> tuple[Domain, SecretBytes]:
+        header = self._header()
         domain = container.parse(header.security_domain_file)
-        return Domain(domain.pool_id, domain.generation)
+        keys = serving.keyring()
+        backup_keys.require_match(keys, header)
+        key = keys.backup_private_key(domain.generation)
+        assert key is not None
+        return Domain(domain.pool_id, domain.generation), key
 
     def _open(self, serving: Serving, manifest: bytes) -> Manifest:
-        return bundle.open_manifest(manifest, self._domain().pool_id, serving.keyring().backup_private_key)
+        return self._decrypt(serving, bundle.open_manifest, manifest)
+
+    def _decrypt(self, serving: Serving, open_: Callable[[bytes, str, bundle.KeyOf], A], data: bytes) -> A:
+        header = self._header()
+        keys = serving.keyring()
+        pool_id = container.parse(header.security_domain_file).pool_id
+        try:
+            return open_(data, pool_id, partial(backup_keys.in_force, keys, header))
+        except BackupRefused:
+            if backup_keys.matches(keys, header):
+                raise
+            message = f"this pool cannot open the backup, but a new pool may: {backup_keys.WRONG_KEY}"
+            raise BackupRefused(message, cause=BackupRefused.WRONG_KEY) from None
 
     def _status_of(self, call: Call, access: Access, restore_id: str) -> RestoreStatus:
         status = self._status(call, access)
@@ -532,9 +570,3 @@ def _stored(view: View, object_id: ObjectId) -> StoredObject:
         unreadable.version_or_placeholder(view, object_id, version) for version in record.stored_version_ids
     )
     return StoredObject(record, tuple(versions))
-
-
-def _backup_key(keys: PoolKeys, domain: Domain) -> SecretBytes:
-    key = keys.backup_private_key(domain.generation)
-    assert key is not None, "the backup key of the current generation must be available"
-    return key

@@ -9,6 +9,8 @@ import structlog
 
 from hsm_pool.common import logs
 from hsm_pool.errors import (
+    AvailabilityError,
+    CommitUnknown,
     InternalError,
     MHSMError,
     VersionUnreadable,
@@ -45,6 +47,9 @@ class ErrorTranslator:
             self._partition.quarantine(str(error), error.cause)
         if isinstance(error, Tampered | Stopped):
             error = self._partition.refusal()
+        if isinstance(error, AvailabilityError) and error.definite and record and record.on_chain:
+            # A definite error would tell the caller that nothing has changed.
+            error = CommitUnknown(f"the request may have taken effect: {error.message}")
         return to_typed_error(error, method, record)
 
 

@@ -11,6 +11,7 @@ from hsm_pool.client import backup_calls, calls
 from hsm_pool.errors import MHSMError
 from hsm_pool.partition.core.model import RestorePhase
 from hsm_pool.partition.services.admin.backups import all_objects
+from security_domain import container
 from tests.simulation.operators.history import Step
 from tests.simulation.operators.ledger import Key
 from tests.simulation.operators.node import Node
@@ -135,7 +136,9 @@ def check(world: World) -> None:
     assert not world.backups[-1].incomplete, f"sound firmware cannot back up a key: {last}"
     for node in nodes:
         for backup in world.backups:
-            node.call(backup_calls.check_restore(backup.manifest))
+            checked = node.call(backup_calls.check_restore(backup.manifest))
+            expected = container.parse(backup.file).backup_public_key
+            assert checked.backup_public_key == expected, f"a backup has the wrong key: at {node}"
     for node in nodes:
         node.kill()
     backups = [*world.backups, *(backup for _, backup in world.key_backups)]
@@ -162,7 +165,7 @@ def _recover(world: World, file: bytes) -> None:
             node.call(backup_calls.stage_restore_part(restore_id, 0, backup.part))
             node.call(backup_calls.commit_restore(restore_id))
             end_restore(world, node)
-            for name in sorted(set(keys.NAMES) - backup.incomplete):
+            for name in sorted(world.ledger.names - backup.incomplete):
                 _check_restored(world, node, backup, name)
             world.counts["checked: backup restored in a new pool"] += 1
     for each in pool.nodes:

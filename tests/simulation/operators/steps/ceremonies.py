@@ -30,7 +30,7 @@ def procedure(draw: Random, region: str, purpose: str = "") -> list[Step]:
     if purpose == "kek":
         return [at("rotate-kek")]
     if purpose == "azure":
-        return [at("azure-download"), at("azure-poll", partition=draw.randrange(3))]
+        return [at("azure-download"), at("azure-poll")]
     steps = [at("begin", argument=purpose), *[at("submit")] * _SHARES[purpose]]
     if draw.random() < 0.15:
         steps.insert(draw.randrange(1, len(steps)), at("cancel"))
@@ -105,10 +105,10 @@ def rotate_kek(_world: World, node: Node, _: str) -> None:
     assert epoch in epochs, f"an acknowledged rotation is not in the store: epoch {epoch}"
 
 
-def _call_without_rpc(node: Node, name: str, *arguments: object) -> None:
+def _call_without_rpc(node: Node, name: str, *arguments: object) -> Any:
     """Call a service method that only the REST API exposes."""
     try:
-        network.PendingCall(
+        return network.PendingCall(
             node,
             node.pool.certificates["administrator"],
             "/mhsm.security_domain.v1.SecurityDomainService/DownloadSecurityDomain",
@@ -119,12 +119,20 @@ def _call_without_rpc(node: Node, name: str, *arguments: object) -> None:
         raise from_rpc(error) from None
 
 
-def azure_download(_world: World, node: Node, _: str) -> None:
-    _call_without_rpc(node, "download_in_one_step", _new_officers(node), _QUORUM)
+def azure_download(world: World, node: Node, _: str) -> None:
+    downloaded = _call_without_rpc(node, "download_in_one_step", _new_officers(node), _QUORUM)
+    world.procedures["download", node] = downloaded
 
 
-def azure_poll(_world: World, node: Node, _: str = "") -> None:
-    _call_without_rpc(node, "confirm_download", None)
+def azure_poll(world: World, node: Node, _: str) -> None:
+    downloaded = world.procedure("download", node)
+    confirm_download(node, downloaded.generation)
+    files = [each.azure_security_domain_file for each in node.pool.store.headers if not each.unconfirmed]
+    assert downloaded.azure_file in files, "a download succeeded with a file that was never in force"
+
+
+def confirm_download(node: Node, generation: int | None = None) -> None:
+    _call_without_rpc(node, "confirm_download", generation)
 
 
 def perform(world: World, node: Node, purpose: str, file: bytes = b"") -> None:

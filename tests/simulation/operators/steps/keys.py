@@ -22,7 +22,7 @@ from tests.simulation.operators.world import Skipped, World
 NAMES = (images.AFFECTED, "signer")
 CLIENT = "application"
 _DIGEST = bytes(32)
-_WHILE_ACTIVE = ("create", "enable", "disable", "disable", "delete", "delete")
+_WHILE_ACTIVE = ("create", *["enable", "disable"] * 2, *["delete"] * 3)
 _AFTER = {"delete": ("recover", "recover", "purge"), "purge": ("create",)}
 _LIFECYCLE = {
     "delete": calls.delete_key,
@@ -31,14 +31,20 @@ _LIFECYCLE = {
 }
 
 
-def procedure(draw: Random, region: str) -> list[Step]:
-    (name,) = draw.choices(NAMES, (4, 1))
+def procedure(draw: Random, region: str, name: str = "") -> list[Step]:
+    name = name or draw.choice(NAMES)
     verb = ""
     steps = []
-    for _ in range(draw.randint(1, 5)):
+    length = draw.randint(1, 3)
+    while len(steps) < length or (verb == "delete" and draw.random() < 0.8):
         verb = draw.choice(_AFTER.get(verb, _WHILE_ACTIVE))
         steps.append(Step(verb, region, draw.randrange(3), name))
     return steps
+
+
+def creation(draw: Random, region: str, name: str) -> list[Step]:
+    verbs = draw.choice([["create"], ["create", "disable"]])
+    return [Step(verb, region, draw.randrange(3), name) for verb in verbs]
 
 
 def _version(key: Any) -> str:
@@ -104,7 +110,7 @@ def _signs(world: World, node: Node, key: Any) -> bool:
 
 
 def check(world: World) -> None:
-    for name in NAMES:
+    for name in sorted(world.ledger.names):
         found = [read(world, pool.nodes, name) for pool in world.regions.values()]
         assert found[0] == found[-1], f"the regions disagree on a key: {name} is {found}"
         world.ledger.check(name, found[0])

@@ -9,7 +9,7 @@ from random import Random
 from fabric_controller import controller, planner
 from fabric_controller.enclave_client import EnclaveError
 from fabric_controller.issuing import issue
-from fabric_controller.observe import PoolSnapshot
+from fabric_controller.observe import PartitionView
 from fabric_controller.work import OK, Goal, Issuer, Replacement, RollOut, Verb, goal_entry
 from hsm_pool.common.rpc_errors import CallIndefinite, CallRefused
 from hsm_pool.errors import MHSMError
@@ -116,18 +116,22 @@ def _take_step(pool: Pool) -> bool:
         before = pool.journal.work
         snapshot = pool.poll()
         has_acted = controller.take_step(pool.journal, pool.enclave, snapshot, before.counter, Omitted())
+        for view in snapshot.partitions:
+            if view.responding and view.status.firmware_failure in {"READ_BACK", "UNREADABLE"}:
+                pool.failed_images[view.status.firmware_version].add(view.index)
         for attempt in pool.journal.work.attempts[len(before.attempts) :]:
-            if attempt.verb is Verb.ACTIVATE and not before.goal.rollback:
-                _check_not_failed(snapshot, before.goal.version)
+            if attempt.verb is Verb.ACTIVATE:
+                _check_not_failed(pool, snapshot.view(attempt.partition), attempt.argument)
             if attempt.verb is Verb.HEAL:
                 _start_admitted(pool)
     return has_acted
 
 
-def _check_not_failed(snapshot: PoolSnapshot, version: int) -> None:
-    for view in snapshot.partitions:
-        reported = view.status and (view.status.firmware_version, view.status.firmware_failure)
-        assert reported != (version, "READ_BACK"), f"a failed image was activated: see partition {view.index}"
+def _check_not_failed(pool: Pool, view: PartitionView, version: int) -> None:
+    """Only a partition that has reported an image's failure may be given that image again."""
+    failed_at = pool.failed_images[version]
+    if failed_at and version > view.status.firmware_version:
+        assert view.index in failed_at, f"a failed image was activated: at partition {view.index}"
 
 
 def _start_admitted(pool: Pool) -> None:

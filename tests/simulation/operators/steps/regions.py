@@ -6,12 +6,38 @@ from random import Random
 
 from hsm_pool.cloud.region_link import LinkFailed, RegionLink
 from mhsm.region.v1.region_pb2 import REGION_PHASE_SERVING
+from tests.simulation.operators import images
 from tests.simulation.operators.history import Step
+from tests.simulation.operators.pool import Pool
+from tests.simulation.operators.steps import keys
 from tests.simulation.operators.world import Skipped, World
+
+_REGIONS = ("primary", "extension")
 
 
 def procedure(draw: Random, _region: str) -> list[Step]:
     return [Step(draw.choice(["deliver", "deliver", "synchronize"])) for _ in range(draw.randint(1, 4))]
+
+
+def conflicts(draw: Random) -> list[Step]:
+    """Both regions change the same keys while the link is delayed."""
+    names = [f"{name}-{number}" for name in keys.NAMES for number in (1, 2)]
+    steps = [step for name in names for step in keys.creation(draw, draw.choice(_REGIONS), name)]
+    steps.append(Step("synchronize"))
+    for name in names:
+        for region in draw.sample(_REGIONS, 2):
+            steps += keys.procedure(draw, region, name)
+    return steps
+
+
+def traffic(draw: Random, region: str) -> list[Step]:
+    """The link runs after each change, and so reaches each partition with something to carry."""
+    steps = []
+    for number in (3, 4):
+        name = f"{images.AFFECTED}-{number}"
+        steps += keys.creation(draw, region, name)
+        steps += keys.procedure(draw, draw.choice(_REGIONS), name) * draw.randrange(2)
+    return [each for step in steps for each in (step, Step("deliver"))]
 
 
 def extend(world: World, *_: object) -> None:
@@ -59,7 +85,7 @@ def synchronize(world: World, *_: object) -> None:
     raise Skipped(world.link.statuses)
 
 
-def _is_healthy(pool) -> bool:
+def _is_healthy(pool: Pool) -> bool:
     return any(node.serves and not node.machine.paused for node in pool.nodes)
 
 

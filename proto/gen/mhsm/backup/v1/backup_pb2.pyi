@@ -296,21 +296,31 @@ class CheckRestoreResponse(_message.Message):
 
     KEYS_FIELD_NUMBER: _builtins.int
     KEYS_REPLACED_FIELD_NUMBER: _builtins.int
+    BACKUP_PUBLIC_KEY_FIELD_NUMBER: _builtins.int
+    RECOVERABLE_FIELD_NUMBER: _builtins.int
     keys: _builtins.int
     """Keys in the backup."""
     keys_replaced: _builtins.int
     """Keys in the pool, which a full restore would destroy."""
+    backup_public_key: _builtins.bytes
+    """The X25519 public key to which the backup is encrypted. A recovery needs a security-domain file with this key."""
+    recoverable: _builtins.bool
+    """Whether the security domain in force has that key. Absent for a backup of an earlier generation."""
     def __init__(
         self,
         *,
         keys: _builtins.int = ...,
         keys_replaced: _builtins.int = ...,
+        backup_public_key: _builtins.bytes = ...,
+        recoverable: _builtins.bool | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_recoverable", b"_recoverable", "recoverable", b"recoverable"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["keys", b"keys", "keys_replaced", b"keys_replaced"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_recoverable", b"_recoverable", "backup_public_key", b"backup_public_key", "keys", b"keys", "keys_replaced", b"keys_replaced", "recoverable", b"recoverable"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__recoverable: _TypeAlias = _typing.Literal["recoverable"]  # noqa: Y015
+    _WhichOneofArgType__recoverable: _TypeAlias = _typing.Literal["_recoverable", b"_recoverable"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__recoverable) -> _WhichOneofReturnType__recoverable | None: ...
 
 Global___CheckRestoreResponse: _TypeAlias = CheckRestoreResponse  # noqa: Y015
 
