@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import json
 from dataclasses import asdict
+from pathlib import Path
 from typing import Any
 
 import click
 
-from hsm_pool.cli.backup import lost_access, restore_progress
+from hsm_pool.cli.backup import lost_access, recovery_check, restore_progress
 from hsm_pool.cli.common.exit_codes import INTERRUPTED, Failure, fail
 from hsm_pool.cli.common.files import reject_stdout
 from hsm_pool.cli.common.lazy import LazyGroup
@@ -92,14 +93,21 @@ def create(output: str, partition: int | None, common: CommonOptions) -> None:
 
 @backup_group.command("check", short_help="Check whether this pool can restore a backup.")
 @_from_option
+@click.option(
+    "--security-domain",
+    "domain_file",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    help="The security-domain file that a recovery would use; by default the one in force.",
+)
 @as_administrator
-def check(location: str, common: CommonOptions) -> None:
-    """Check whether a backup can be restored in this pool, without changing anything."""
+def check(location: str, domain_file: Path | None, common: CommonOptions) -> None:
+    """Check whether a backup can be restored in this pool and in a recovery, without changing anything."""
     with common.connect() as pool, progress_bars(as_json=common.as_json) as progress:
         source = backups.locate(location)
         manifest = backups.manifest_of(source)
         counts = pool.call(backup_calls.check_restore(manifest))
         backups.verify_parts(source, manifest, progress)
+    is_verified = recovery_check.verify(counts, json.loads(manifest)["generation"], domain_file)
     has_unreadable = _warn_if_unreadable(source)
     # A drill ends here, so suggest the command that destroys nothing.
     command = "restore-key NAME" if counts.keys_replaced else "restore"
@@ -108,6 +116,7 @@ def check(location: str, common: CommonOptions) -> None:
             "keys": counts.keys,
             "keys_replaced": counts.keys_replaced,
             "has_unreadable_versions": has_unreadable,
+            "recovery_verified": is_verified,
             **_manifest_summary(manifest),
         },
         text=f"{format_count(counts.keys, 'object')} can be restored; "

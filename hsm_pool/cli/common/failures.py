@@ -57,6 +57,10 @@ _SHARE_REFUSED_BECAUSE = {
 }
 DOWNLOAD = inactive_pool.DOWNLOAD
 _OTHER_DOMAIN = "a lost pool's backup needs a new pool with its security domain\nmhsm help recovery"
+REPLACE_BACKUP_KEY = (
+    "mhsm security-domain new-generation --required N --output generation.json --officer CERTIFICATE...\n"
+    "then take a new backup, and keep the old security-domain file for the earlier ones"
+)
 _STOP = "stop: find out who produced it; mhsm help attestation"
 _OTHER_MEASUREMENT = (
     "the partition runs a different version of mhsm: pass --firmware-repository with the publisher's "
@@ -101,6 +105,8 @@ def failure_of(error: Exception, request_id: str | None = None, key: str = "NAME
         index = error.metadata[UNAVAILABLE_PARTITION]
         failure = failure.with_message(f"partition {index}: {failure.message}")
         failure.next_steps += "\n" + with_pool_options(_outage_hints(error, index))
+    if isinstance(error, BackupRefused) and error.metadata.get("cause") == BackupRefused.WRONG_KEY:
+        failure.next_steps = with_pool_options(REPLACE_BACKUP_KEY)
     failure.details = tuple(getattr(error, "__notes__", ()))
     if isinstance(error, CloudError):
         failure.reason, failure.definite = error.error.get("code", ""), not isinstance(error, OutcomeUnknown)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import pickle
 from dataclasses import dataclass, replace
@@ -352,3 +353,13 @@ def test_restarted_generation_uses_the_newer_backup_key(keys: PoolKeys) -> None:
     assert earlier
     assert before
     assert earlier.equals(before), "backups of the generation before stay readable"
+
+
+@pytest.mark.parametrize("order", list(itertools.permutations((3, 4, 5))))
+def test_the_latest_proposal_supplies_the_backup_key_in_any_order(
+    keys: PoolKeys, order: tuple[int, ...]
+) -> None:
+    proposals = {epoch: keys.with_epoch(epoch, 2, SecretBytes(os.urandom(32))) for epoch in order}
+    for proposal in proposals.values():
+        keys = keys.merged(proposal, active_generation=1)
+    assert keys.backup_public_key(2) == proposals[5].backup_public_key(2)

@@ -1,0 +1,50 @@
+"""Checks that a new pool would derive a backup's key from the security domain."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from hsm_pool.cli.common.exit_codes import fail
+from hsm_pool.cli.common.input_files import errors_for_file, read_json
+from hsm_pool.cli.common.terminal import echo
+from hsm_pool.errors import BackupRefused
+from mhsm.backup.v1.backup_pb2 import CheckRestoreResponse
+from security_domain import container
+from security_domain.azure import document as azure_document
+from security_domain.azure.items import DOCUMENT_BYTES_MAX
+
+
+def verify(checked: CheckRestoreResponse, generation: int, domain_file: Path | None) -> bool:
+    """Fail if a recovery cannot restore the backup. Warn and return False if that cannot be determined."""
+    if not checked.backup_public_key:
+        echo("warning: the partition's firmware is too old to check the backup for a recovery", err=True)
+        return False
+    if checked.HasField("recoverable") and not checked.recoverable:
+        raise BackupRefused(
+            "a recovery cannot restore this backup: its key does not match the security domain",
+            cause=BackupRefused.WRONG_KEY,
+        )
+    if domain_file:
+        _compare(domain_file, checked.backup_public_key, generation)
+        return True
+    if not checked.recoverable:
+        echo(
+            f"warning: a recovery needs the file and officers of the earlier generation {generation}; "
+            "to check the backup against that file, pass --security-domain",
+            err=True,
+        )
+    return checked.recoverable
+
+
+def _compare(domain_file: Path, backup_public_key: bytes, generation: int) -> None:
+    content = read_json(domain_file, DOCUMENT_BYTES_MAX)
+    if azure_document.is_document(content):
+        fail(f"{domain_file} must be in the pool's own format: Azure's does not show the backup key")
+    with errors_for_file(domain_file):
+        domain = container.parse(content)
+    if domain.backup_public_key == backup_public_key:
+        return
+    reason = "the file has another backup key"
+    if domain.generation != generation:
+        reason = f"the file is of generation {domain.generation}, and the backup of generation {generation}"
+    fail(f"a recovery with {domain_file} cannot restore this backup: {reason}", "mhsm help backup")
