@@ -16,9 +16,9 @@ SCHEDULES = {"quick": 100, "default": 160, "soak": 10_000}
 """A fixed number, so that a seed means the same schedules on every machine. 1,000 take about 80 seconds."""
 
 
-def simulate(*arguments: str) -> subprocess.CompletedProcess[str]:
+def simulate(*arguments: str, module: str = "tests.simulation") -> subprocess.CompletedProcess[str]:
     return subprocess.run(
-        [sys.executable, "-m", "tests.simulation", *arguments],
+        [sys.executable, "-m", module, *arguments],
         cwd=ROOT,
         env={**os.environ, "PYTHONHASHSEED": "0"},
         capture_output=True,

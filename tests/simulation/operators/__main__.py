@@ -77,5 +77,6 @@ if __name__ == "__main__":
     if os.environ.get("PYTHONHASHSEED") != "0":
         os.environ["PYTHONHASHSEED"] = "0"
         os.execv(sys.executable, [sys.executable, "-m", __package__, *sys.argv[1:]])  # noqa: S606
-    with tempfile.TemporaryDirectory() as temporary:
+    memory = Path("/dev/shm")  # noqa: S108 - the directory in it is private
+    with tempfile.TemporaryDirectory(dir=memory if os.access(memory, os.W_OK) else None) as temporary:
         sys.exit(main(_options(), Path(temporary)))
