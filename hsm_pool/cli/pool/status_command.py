@@ -22,7 +22,7 @@ from rich.text import Text
 from hsm_pool import __version__
 from hsm_pool.cli.backup import restore_progress
 from hsm_pool.cli.common.exit_codes import LOCKED, UNREACHABLE
-from hsm_pool.cli.common.failures import DOWNLOAD, POLL
+from hsm_pool.cli.common.failures import DOWNLOAD, POLL, REPLACE_BACKUP_KEY
 from hsm_pool.cli.common.options import data_directory_option, json_option
 from hsm_pool.cli.common.output import format_count
 from hsm_pool.cli.common.runner import failure_of
@@ -160,6 +160,7 @@ def status(context: click.Context, watch: bool, verbose: bool, data_dir: Path, a
         if code and not (steps or region_steps or restore):
             steps = [_fallback_steps(rows)]
         steps += outage.unreadable_version_steps(rows, Path(connection.data_directory))
+        steps += [REPLACE_BACKUP_KEY for row in rows if row["cause"] == FaultCause.WRONG_BACKUP_KEY]
         steps = [region_steps, *_report_outage(connection, rows, steps)]
         lines = _addressed(connection, "\n".join(steps))
         print_next_steps("\n".join(dict.fromkeys(lines)))  # several problems can have the same remedy

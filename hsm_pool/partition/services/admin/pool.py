@@ -17,6 +17,7 @@ from hsm_pool.partition.ceremony.ceremonies import Ceremonies
 from hsm_pool.partition.core.model import REFILL, CheckpointRecord, checkpoint_name
 from hsm_pool.partition.core.testing import faults
 from hsm_pool.partition.deadline import Deadline, boot_time
+from hsm_pool.partition.runtime import backup_keys
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.serving import Serving
 from hsm_pool.partition.runtime.status import PartitionState, Status
@@ -83,6 +84,14 @@ class PartitionStatus:
 def _quorum(security_domain_file: bytes) -> int:
     """Cached, because parsing the file validates every certificate in it, which is slow."""
     return container.parse(security_domain_file).required
+
+
+def _has_wrong_backup_key(status: Status) -> bool:
+    serving = status.holding_keys()
+    if serving is None or status.header is None:
+        return False
+    keys = serving.keyring()
+    return keys.holds(status.header.sealed_epoch.epoch) and not backup_keys.matches(keys, status.header)
 
 
 def _can_serve(status: Status) -> bool:
@@ -161,12 +170,16 @@ class PoolStatus:
         fault_cause = status.quarantine_cause
         if fault_cause is None and partition.faults.fault:
             fault_cause = FaultCause.FAULTY_FIRMWARE
+        reason = status.reason or partition.faults.reason
+        if not reason and _has_wrong_backup_key(status):
+            fault_cause = FaultCause.WRONG_BACKUP_KEY
+            reason = backup_keys.WRONG_KEY
         cosigned = audit.history.newest_cosigned
         header, serving = status.header, status.holding_keys()
         disks = partition.peer_disks.recent()
         return PartitionStatus(
             state=status.state,
-            reason=cause.value if cause else status.reason or partition.faults.reason,
+            reason=cause.value if cause else reason,
             cause=cause,
             fault_cause=fault_cause,
             incarnation=partition.state_directory.incarnation,

@@ -124,7 +124,9 @@ def test_a_key_that_is_deleted_meanwhile_is_not_backed_up(monkeypatch: pytest.Mo
     served.store_key("a", generate(KeyType.OCT, Curve.NONE, 256), (KeyOperation.ENCRYPT,))
     settings = SimpleNamespace(pool_id=served.serving.keyring().pool_id)
     backups = Backups(cast("Any", SimpleNamespace(serving=lambda: served.serving, settings=settings)))
-    monkeypatch.setattr(backups, "_domain", lambda: Domain(settings.pool_id, 1))
+    monkeypatch.setattr(
+        backups, "_domain_and_key", lambda _: (Domain(settings.pool_id, 1), SecretBytes(bytes(32)))
+    )
     serialize = contents.serialize_part
 
     def paused(*arguments: Any) -> SecretBytes:
@@ -148,7 +150,7 @@ def test_backup_reports_the_sequence_of_its_snapshot(monkeypatch: pytest.MonkeyP
         publish(replica, head=Head(8, b"8" * 32, b""))
 
     monkeypatch.setattr(replica.peers, "wait_stable", others_write)
-    monkeypatch.setattr(Backups, "_domain", lambda _: Domain("0" * 32, 1))
+    monkeypatch.setattr(Backups, "_domain_and_key", lambda *_: (Domain("0" * 32, 1), SecretBytes(bytes(32))))
     partition = SimpleNamespace(
         serving=lambda: served.serving,
         settings=SimpleNamespace(pool_id="0" * 32),

@@ -111,6 +111,8 @@ class _FaultCauseEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_FaultCause
     """The running code failed a check. After a failed read-back, the partition may still serve."""
     FAULT_CAUSE_FIRMWARE_BELOW_FLOOR: _FaultCause.ValueType  # 5
     """The firmware's security version is below the pool's minimum."""
+    FAULT_CAUSE_WRONG_BACKUP_KEY: _FaultCause.ValueType  # 6
+    """The backup key does not match the security domain. The partition still serves, but takes no backups."""
 
 class FaultCause(_FaultCause, metaclass=_FaultCauseEnumTypeWrapper):
     """Why a partition is quarantined. It is separate from StateCause, whose values older clients must all know."""
@@ -127,6 +129,8 @@ FAULT_CAUSE_FAULTY_FIRMWARE: FaultCause.ValueType  # 4
 """The running code failed a check. After a failed read-back, the partition may still serve."""
 FAULT_CAUSE_FIRMWARE_BELOW_FLOOR: FaultCause.ValueType  # 5
 """The firmware's security version is below the pool's minimum."""
+FAULT_CAUSE_WRONG_BACKUP_KEY: FaultCause.ValueType  # 6
+"""The backup key does not match the security domain. The partition still serves, but takes no backups."""
 Global___FaultCause: _TypeAlias = FaultCause  # noqa: Y015
 
 @_typing.final
