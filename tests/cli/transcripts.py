@@ -99,7 +99,7 @@ RULES: tuple[tuple[str, str], ...] = (
     # Depends on who started the pool and which users are available.
     (r'"users": <users>', r'"users": \{[^{}]*\{[^{}]*\}[^{}]*\}'),
     # Fields of JSON.
-    (r'"\1": <\1>', r'"(lease_remaining_ms|applied_sequence|sequence|incarnation)": [^,}\n]+'),
+    (r'"\1": <\1>', r'"(lease_remaining_ms|(?:applied_|saved_)?sequence|incarnation)": [^,}\n]+'),
     (r'"\1": <\1>', r'"(bytes|store_version|audit_records|audit_cosignatures)": [^,}\n]+'),
     (r'"\1": <process id>', r'"(node_agent|partition|store_member|process_id)": \d{2,}'),
 )

@@ -688,9 +688,43 @@ MUTANTS: tuple[Mutant, ...] = (
         "a partition on a new disk does not switch to the pool's firmware",
         "G5",
         "hsm_pool/partition/runtime/firmware.py",
-        "            self.stage(version, self._floor)\n            self.activate(version)\n",
+        "            self._stage_for_peers(version)\n            self.activate(version)\n",
         "            return False\n",
         (f"{_PARTITION_FIRMWARE}::test_rejected_partition_switches_to_the_pools_firmware",),
+    ),
+    Mutant(
+        "expired metadata supplies an image that only one peer runs",
+        "G5",
+        "hsm_pool/partition/runtime/firmware.py",
+        "if not is_expired or peer_client.firmware_versions(self._settings) != {version}:",
+        "if not is_expired:",
+        (f"{_PARTITION_FIRMWARE}::test_expired_metadata_supplies_only_the_image_that_both_peers_run",),
+    ),
+    Mutant(
+        "an older image of a disk is accepted",
+        "G1",
+        "hsm_pool/node/etcd/store_disk.py",
+        "if view.version > sent[peer].version:",
+        "if False:",
+        (
+            (
+                "tests/unit/node/etcd/test_store_disk.py"
+                "::test_an_image_is_rejected_by_any_peer_that_saw_a_later_change"
+            ),
+        ),
+    ),
+    Mutant(
+        "an admission works twice",
+        "G1",
+        "hsm_pool/node/supervision/partition_admission.py",
+        "if membership is Membership.ADDED:",
+        "if True:",
+        (
+            (
+                "tests/unit/node/supervision/test_admission_watch.py"
+                "::test_an_admission_whose_member_has_run_is_not_applied_again"
+            ),
+        ),
     ),
     Mutant(
         "an image is confirmed as soon as its partition holds a lease",

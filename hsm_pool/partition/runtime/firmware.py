@@ -283,9 +283,8 @@ class PartitionFirmware:
         try:
             self.stage(version, self._floor)
         except FirmwareRefused as error:
-            if Failure.of(error) is not Failure.EXPIRED or peer_client.firmware_versions(self._settings) != {
-                version
-            }:
+            is_expired = Failure.of(error) is Failure.EXPIRED
+            if not is_expired or peer_client.firmware_versions(self._settings) != {version}:
                 raise
             self.stage(version, self._floor, allow_expired=True)
 
