@@ -72,7 +72,10 @@ class OverlapInjector(FaultInjector):
             try:
                 self._overlap(classes, pair, rng, operators)
             finally:
-                for fault in rng.sample(pair, len(pair)):
+                order = rng.sample(pair, len(pair))
+                if classes[0] == "power":  # an outage ends first, so that it decides the order of the starts
+                    order.sort(key=lambda fault: fault.record.name in OUTAGES)
+                for fault in order:
                     endings.callback(self._end, fault, operators)
         for fault in pair:
             if fault.repairing:

@@ -207,7 +207,9 @@ class PoolUnderTest:
             time.sleep(_POLL_SECONDS)
         return leader
 
-    def statuses(self) -> list[pool_pb2.GetPartitionStatusResponse | None]:
+    def statuses(
+        self, indexes: Sequence[int] = PARTITIONS
+    ) -> list[pool_pb2.GetPartitionStatusResponse | None]:
         """Return each partition's status, with None for one that does not respond."""
         with contextlib.ExitStack() as stack:
             try:
@@ -215,11 +217,11 @@ class PoolUnderTest:
                     stack.enter_context(
                         self.client("administrator", partition=index, timeout_seconds=_STATUS_SECONDS)
                     )
-                    for index in PARTITIONS
+                    for index in indexes
                 ]
             except NoConnection:
-                return [None] * len(PARTITIONS)
-            return [status_of(client, index) for index, client in enumerate(clients)]
+                return [None] * len(indexes)
+            return [status_of(client, index) for index, client in zip(indexes, clients, strict=True)]
 
     def is_asleep(self) -> bool | None:
         """Return whether all partitions are in their idle mode (asleep).

@@ -16,8 +16,8 @@ from hsm_pool.tools.chaos.faults.links import needs_hosts
 from hsm_pool.tools.chaos.on_hosts import SOURCES, PoolOnHosts
 from hsm_pool.tools.chaos.under_test import PARTITIONS, PoolUnderTest, serves
 
-_START_SECONDS: Final = 30.0
-_LAST_HOST_SECONDS: Final = 20.0
+_START_SECONDS: Final = 15.0
+_LAST_HOST_SECONDS: Final = 12.0
 """How long the last host stays off if the first two respond but do not serve."""
 _POLL_SECONDS: Final = 0.5
 _SERVE_SECONDS: Final = 2.0
@@ -49,17 +49,21 @@ def _power_off(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
 
 def _power_off_all(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     assert isinstance(pool, PoolOnHosts)
-    first, second, last = rng.sample(PARTITIONS, len(PARTITIONS))
+    return _outage(pool, rng.sample(PARTITIONS, len(PARTITIONS)))
+
+
+def _outage(pool: PoolOnHosts, order: list[int]) -> ActiveFault:
+    first, second, last = order
     processes = _cut_power(pool, PARTITIONS)
 
     def end() -> None:
         pool.boot(first)
+        _wait_until(lambda: any(pool.statuses([first])), _START_SECONDS)
         pool.boot(second)
-        if not pool.hosts.is_on(last):
-            # Two hosts are a quorum. Let the clients see what they serve without the third.
-            _wait_until(lambda: sum(map(bool, pool.statuses())) > 1, _START_SECONDS)
-            _wait_until(lambda: any(map(serves, pool.statuses())), _LAST_HOST_SECONDS)
-            time.sleep(_SERVE_SECONDS)
+        _wait_until(lambda: any(pool.statuses([second])), _START_SECONDS)
+        # Two hosts are a quorum. Let the clients see what they serve without the third.
+        _wait_until(lambda: any(map(serves, pool.statuses([first, second]))), _LAST_HOST_SECONDS)
+        time.sleep(_SERVE_SECONDS)
         pool.boot(last)
 
     victims = f"all hosts, which start in the order {first}, {second}, {last}"
@@ -73,7 +77,10 @@ def _lose_host(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
         return not_injected("no host that can be replaced is on")
     index = rng.choice(candidates)
     source = rng.choice(SOURCES)
-    outage = _power_off_all(pool, rng)
+    order = rng.sample(PARTITIONS, len(PARTITIONS))
+    if rng.choice((False, True)):  # favor the hardest case: no peer can tell the host that it has run before
+        order.sort(key=lambda host: host != index)
+    outage = _outage(pool, order)
     pool.replace_disk(index, source)
     return replace(
         outage,
