@@ -26,6 +26,7 @@ NOT_LASTING = {
         "testing/server.py",
         "tools/chaos/faults/",
         "tools/chaos/moved_clock.py",
+        "tools/chaos/on_hosts.py",
         "tools/chaos/own_disk.py",
         "tools/demo/",
         "tools/external_key_manager/server.py",

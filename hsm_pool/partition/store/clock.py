@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Callable, Iterable
 
@@ -9,11 +10,12 @@ from hsm_pool import limits
 from hsm_pool.errors import NotFresh
 from hsm_pool.partition.core.cluster.clock_trust import ClockTrust
 from hsm_pool.partition.core.cluster.freshness import agreed_clock_offset, clock_skew_seconds
-from hsm_pool.partition.deadline import boot_time
+from hsm_pool.partition.deadline import Deadline, boot_time
 from hsm_pool.partition.store.applied import AppliedState
 from hsm_pool.partition.store.idleness import Idleness
 from hsm_pool.partition.store.monitor import Monitor
 
+_NO_DEADLINE = Deadline(math.inf)
 _SKEW_MS = int(1000 * limits.CLOCK_SKEW_SECONDS_MAX)
 _CONFIRMATION_SECONDS = limits.LEASE_SECONDS
 """For how long after loading the store a partition lets calls wait for a peer to confirm its clock."""
@@ -45,6 +47,8 @@ class PoolClock:
         self._reports: dict[int, tuple[float, float]] = {}
         """For each partition, its clock's offset from the local boot clock, and when it was received."""
         self._trust = ClockTrust()
+        self._confirmed_offset: float | None = None
+        """A copy for requests, which read it without the lock. It is set after the pool time."""
         self._expects_peers_until = 0.0
 
     @property
@@ -52,9 +56,9 @@ class PoolClock:
         """How far a test has advanced the clock of keys, secrets, certificates and vaults."""
         return self._applied.snapshot.state.pool().clock_offset_ms
 
-    def object_time_ms(self) -> int:
+    def object_time_ms(self, deadline: Deadline = _NO_DEADLINE) -> int:
         """Return the time against which a key's nbf and exp are checked, or raise NotFresh."""
-        if self._await_confirmation() is None:
+        if self._await_confirmation(deadline) is None:
             raise NotFresh(_UNCONFIRMED)
         return self.pool_time_ms + self.offset_ms
 
@@ -67,7 +71,7 @@ class PoolClock:
         Raises:
             NotFresh: The clock was never confirmed, and the peers contradict it.
         """
-        confirmed = self._await_confirmation()
+        confirmed = self._await_confirmation(_NO_DEADLINE)
         now_ms = self.wall_time_ms()
         if confirmed is None:
             self.check_undisputed()
@@ -91,9 +95,8 @@ class PoolClock:
             offset = agreed_clock_offset(offsets, limits.PARTITIONS)
             confirmed = self._trust.confirmed_offset
         if offset is not None and confirmed is not None and len(offsets) < limits.PARTITIONS:
-            offset = sorted([*offsets.values(), confirmed])[
-                1
-            ]  # the earlier of two clocks may be the wrong one
+            # The earlier of two clocks may be the wrong one.
+            offset = sorted([*offsets.values(), confirmed])[1]
         return None if offset is None else int((offset + boot_time()) * 1000)
 
     def agreed_object_time_ms(self) -> int | None:
@@ -113,12 +116,13 @@ class PoolClock:
             self._trust.compare(index, offset, self._own_offset(), now)
         elif self._is_outvoted():
             self._trust.outvote(self._own_offset(), now)
-        if self._trust.confirmed_offset is None:
-            return
-        confirmed_ms = int(1000 * (self._trust.confirmed_offset + now))
-        self.pool_time_ms = max(self.pool_time_ms, confirmed_ms - _SKEW_MS)
-        if wall_time_ms <= confirmed_ms + _SKEW_MS:
-            self.pool_time_ms = max(self.pool_time_ms, wall_time_ms)
+        confirmed = self._trust.confirmed_offset
+        if confirmed is not None:
+            confirmed_ms = int(1000 * (confirmed + now))
+            self.pool_time_ms = max(self.pool_time_ms, confirmed_ms - _SKEW_MS)
+            if wall_time_ms <= confirmed_ms + _SKEW_MS:
+                self.pool_time_ms = max(self.pool_time_ms, wall_time_ms)
+        self._confirmed_offset = confirmed
 
     def load(self, timestamps_ms: Iterable[int]) -> None:
         """Restart from the timestamps of stored renewals, whose unknown age prevents comparing the clocks."""
@@ -128,13 +132,14 @@ class PoolClock:
             self._expects_peers_until = boot_time() + _CONFIRMATION_SECONDS
         self._reports.clear()
 
-    def _await_confirmation(self) -> float | None:
+    def _await_confirmation(self, deadline: Deadline) -> float | None:
         """Return the confirmed offset. After a start, the first lease can precede the peers' renewals."""
-        with self._monitor:
-            seconds = self._expects_peers_until - boot_time()
+        if self._confirmed_offset is None:
+            seconds = min(self._expects_peers_until, deadline.at) - boot_time()
             if seconds > 0:
-                self._monitor.wait_for(lambda: self._trust.confirmed_offset is not None, seconds)
-            return self._trust.confirmed_offset
+                with deadline.idle(), self._monitor:
+                    self._monitor.wait_for(lambda: self._confirmed_offset is not None, seconds)
+        return self._confirmed_offset
 
     def _own_offset(self) -> float:
         return self.wall_time_ms() / 1000 - boot_time()

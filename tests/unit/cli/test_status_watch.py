@@ -31,7 +31,9 @@ def test_watch_shows_the_current_process_ids(
         content["partitions"][1]["process_ids"]["partition"] = 3_999_999
         file.write_text(json.dumps(content))
 
-    monkeypatch.setattr(status_command, "time", SimpleNamespace(sleep=sleep, time=time.time))
+    monkeypatch.setattr(
+        status_command, "time", SimpleNamespace(sleep=sleep, time=time.time, monotonic=time.monotonic)
+    )
     shown = CliRunner().invoke(
         status_command.status, ["--watch", *options, "--data-dir", str(servers.directory)]
     )

@@ -192,12 +192,12 @@ class Crypto:
             record.object_id = version.object_id
             record.checked, record.throttling_units = usable.checked, usable.throttling_units
             if payload.external_key_id:
-                key_use.check_use(version, operation, replica.clock.object_time_ms)
+                key_use.check_use(version, operation, lambda: replica.clock.object_time_ms(call.deadline))
                 forwarded = self._external_keys.use(call, version, use.algorithm, operation, items)
                 return BatchResult(version, forwarded)
             algorithm = usable.algorithms.get(use.algorithm)
             if algorithm is None or version.not_before_ms or version.expires_ms:
-                key_use.check_use(version, operation, replica.clock.object_time_ms)
+                key_use.check_use(version, operation, lambda: replica.clock.object_time_ms(call.deadline))
                 algorithm = algorithms.find(
                     use.algorithm, payload.key_type, payload.curve, payload.size_bits, operation
                 )

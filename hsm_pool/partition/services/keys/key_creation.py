@@ -287,7 +287,9 @@ def _transferred(serving: Serving, call: Call, document: bytes) -> KeyMaterial:
 
     def decide(view: View) -> ObjectVersion:
         version = lifecycle.version_of(view, lifecycle.active_object(view, object_id), blob.version_id)
-        key_use.check_use(version, KeyOperation.IMPORT, serving.replica.clock.object_time_ms)
+        key_use.check_use(
+            version, KeyOperation.IMPORT, lambda: serving.replica.clock.object_time_ms(call.deadline)
+        )
         return version
 
     decision = roles.permitted(call.access(object_scope(object_id)), decide)

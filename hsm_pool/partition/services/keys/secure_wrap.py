@@ -136,7 +136,7 @@ class SecureWraps:
 
         def decide(view: View) -> tuple[ObjectVersion, bool]:
             version = named_objects.active_version(call, view, use.key)
-            key_use.check_use(version, operation, replica.clock.object_time_ms)
+            key_use.check_use(version, operation, lambda: replica.clock.object_time_ms(call.deadline))
             return version, may_read_policy(call, view, use.key)
 
         def run(decided: tuple[ObjectVersion, bool]) -> T:

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import itertools
+import math
+import threading
 from contextlib import suppress
+from types import SimpleNamespace
 
 import pytest
 
 from hsm_pool import limits
 from hsm_pool.errors import NotFresh
+from hsm_pool.partition.deadline import Deadline, WouldBlock
 from tests.support.renewing_replicas import Store, frozen_boot_clock
 
 ALL = (0, 1, 2)
@@ -92,6 +96,17 @@ def test_a_restarted_partition_judges_no_date_until_a_peer_agrees(pool):
         clock.timestamp_ms()
     pool.run(ALL, 1)
     pool.assert_right(0)
+
+
+def test_a_call_waits_for_the_first_confirmation_on_a_worker_thread(pool, monkeypatch):
+    monkeypatch.setattr("hsm_pool.partition.store.clock._CONFIRMATION_SECONDS", 60)
+    pool.partitions[0] = pool.started(0)
+    clock = pool.partitions[0].clock
+    with pytest.raises(WouldBlock):
+        clock.object_time_ms(Deadline(math.inf, inline=True))
+    peer = threading.Thread(target=pool.renew_all)
+    slot = SimpleNamespace(pause=peer.start, resume=peer.join)
+    assert clock.object_time_ms(Deadline(math.inf, slot)) == pool.time_ms()
 
 
 def test_a_delayed_renewal_does_not_confirm_a_slow_clock(pool):
