@@ -14,7 +14,7 @@ from tests.chaos import totals
 pytestmark = [pytest.mark.chaos, pytest.mark.pool, pytest.mark.timeout(3600), pytest.mark.independent]
 
 OPTIONS = {
-    "clocks": "--faults clock-jump,kill-all-partitions --workload dates --time 45 --seed 2",
+    "clocks": "--faults clock-jump,kill-all-partitions --workload dates --time 90 --seed 5",
     "disks": "--hosts --faults power-off-host,lost-host --workload writes,changes --time 120 --seed 30",
     "all": "--time 300 --seed {seed}",
     "all-on-hosts": "--hosts --time 900 --seed {seed}",

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Final
 
+from hsm_pool import limits
 from hsm_pool.tools.chaos.faults.classes import CLASS_OF, DISK_LOSSES, OUTAGES
 from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault
 from hsm_pool.tools.chaos.injector import FaultInjector
@@ -23,6 +24,8 @@ _LONG_SECONDS: Final = (4.5, 6.0)
 _LONG_SHARE: Final = 0.3
 _REPAIR_SECONDS: Final = (0.0, 3.0)
 """How far an operator's repair gets before the second fault begins."""
+_RETURN_SECONDS_MAX: Final = 20.0
+_POLL_SECONDS: Final = 0.25
 _RECOVERY_SHARE: Final = 0.25
 """How often the first fault ends before the second begins."""
 _ATTEMPTS_MAX: Final = 4
@@ -114,6 +117,19 @@ class OverlapInjector(FaultInjector):
         if second.active.lasts or not first.has_ended:
             self._hold(rng)
         second.observe()
+        if classes.count("clock") == 1:
+            clock, other = pair if classes[0] == "clock" else reversed(pair)
+            if not clock.has_ended:  # a wrong clock matters most when a partition returns
+                self._end(other, operators)
+                self._wait_for_partitions()
+
+    def _wait_for_partitions(self) -> None:
+        """Wait until all partitions have loaded the store, and then for their first lease renewals."""
+        deadline = self._now() + _RETURN_SECONDS_MAX
+        while not self._stop.wait(_POLL_SECONDS) and self._now() < deadline:
+            if all(status and status.applied_sequence for status in self._pool.statuses()):
+                break
+        self._stop.wait(2 * limits.RENEWAL_SECONDS)
 
     def _hold(self, rng: random.Random, *, is_long: bool = False) -> None:
         seconds = _LONG_SECONDS if is_long or rng.random() < _LONG_SHARE else _SHORT_SECONDS
