@@ -12,10 +12,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+import structlog
+
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.disk_reports import DiskReport, DiskVersion
 from hsm_pool.partition.deadline import boot_time
 
+_log = structlog.get_logger()
 _REPORT_SECONDS: Final = 15.0
 """How long a report counts. An agent repeats it while the disk is lost."""
 
@@ -28,9 +31,13 @@ class PeerDisks:
         self._lock = threading.Lock()
         self._reports: dict[int, tuple[float, DiskReport]] = {}
         self._versions: dict[int, DiskVersion] = {}
-        with suppress(OSError, ValueError, TypeError):  # the agents report again after the next write
+        try:
             stored = dict(json.loads(self._file.read_bytes()))
             self._versions = {int(index): DiskVersion.parse(version) for index, version in stored.items()}
+        except FileNotFoundError:
+            pass
+        except (OSError, ValueError, TypeError):  # the agents report again after the next write
+            _log.warning("ignoring a damaged file", file=self._file.name)
 
     def record(self, index: int, report: DiskReport) -> DiskVersion:
         """Return the highest version that node ``index`` has reported, including this one."""
