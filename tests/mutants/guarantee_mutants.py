@@ -660,8 +660,8 @@ MUTANTS: tuple[Mutant, ...] = (
         "a partition returns to an older image that only one peer runs",
         "G5",
         "hsm_pool/partition/runtime/firmware.py",
-        "peer_client.firmware_versions(self._settings) != {version}:",
-        "version not in peer_client.firmware_versions(self._settings):",
+        "and peer_client.firmware_versions(self._settings) != {version}:",
+        "and version not in peer_client.firmware_versions(self._settings):",
         (f"{_PARTITION_FIRMWARE}::test_a_partition_returns_only_to_the_version_that_both_peers_run",),
     ),
     Mutant(

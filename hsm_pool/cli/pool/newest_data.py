@@ -7,7 +7,7 @@ from typing import Any, Final
 
 _KEEP: Final = (
     "do not replace a partition; stop each machine and copy its data directory\n"
-    "mhsm help machines#if-an-older-image-has-voted"
+    'then follow "If an older image has voted"\nmhsm help machines'
 )
 
 

@@ -167,7 +167,7 @@ def test_an_image_that_only_an_absent_machine_can_detect_is_rejected_when_it_ret
         status = machines.status()
         assert f"partition {newest} has applied the newest data" in status.stdout
         assert [line for line in status.stderr.splitlines() if line.startswith("next:")] == [
-            "next: mhsm help machines#if-an-older-image-has-voted"
+            "next: mhsm help machines"
         ]
 
         machines.power_off(*ALL)
