@@ -42,6 +42,13 @@ def procedure(draw: Random, region: str, name: str = "") -> list[Step]:
     return steps
 
 
+def update_and_deletion(draw: Random, region: str, name: str) -> list[Step]:
+    """Like :func:`procedure`, but each pair of an update and a way to delete is frequent."""
+    update = draw.choice([[], ["create"], ["enable"], ["disable"], ["disable"]])
+    deletion = draw.choice([[], ["delete"], *[["delete", "recover"], ["delete", "purge"]] * 2])
+    return [Step(verb, region, draw.randrange(3), name) for verb in update + deletion]
+
+
 def creation(draw: Random, region: str, name: str) -> list[Step]:
     verbs = draw.choice([["create"], ["create", "disable"]])
     return [Step(verb, region, draw.randrange(3), name) for verb in verbs]

@@ -25,8 +25,9 @@ def conflicts(draw: Random) -> list[Step]:
     steps = [step for name in names for step in keys.creation(draw, draw.choice(_REGIONS), name)]
     steps.append(Step("synchronize"))
     for name in names:
+        (changes,) = draw.choices([keys.update_and_deletion, keys.procedure], (3, 1))
         for region in draw.sample(_REGIONS, 2):
-            steps += keys.procedure(draw, region, name)
+            steps += changes(draw, region, name)
     return steps
 
 
