@@ -14,7 +14,7 @@ from fabric_controller.work import OK, Goal, Issuer, Replacement, RollOut, Verb,
 from hsm_pool.common.rpc_errors import CallIndefinite, CallRefused
 from hsm_pool.errors import MHSMError
 from tests.simulation.operators.history import Step
-from tests.simulation.operators.images import VERSIONS
+from tests.simulation.operators.images import AFFECTED, VERSIONS
 from tests.simulation.operators.node import Node
 from tests.simulation.operators.pool import Pool
 from tests.simulation.operators.world import Skipped, World
@@ -43,7 +43,10 @@ def patch_procedure(draw: Random, region: str) -> tuple[list[Step], list[Step]]:
     canary = [Step("patch-canary", region, draw.randrange(3), image), *plans]
     # No guarantee covers a decoder that fails on every partition.
     if image != "misreading" and draw.random() < 0.8:
-        return canary, [Step("patch-all", region, 0, image), *plans * draw.randint(1, 2)]
+        rest = [Step("patch-all", region, 0, image), *plans * draw.randint(1, 2)]
+        if image == "miswriting":  # the fault shows between any two of the next partition's first commands
+            rest.insert(draw.randint(2, 4), Step("create", region, canary[0].partition, f"{AFFECTED}-5"))
+        return canary, rest
     return canary, [Step("roll-back", region), *plans] * draw.randrange(2)
 
 
