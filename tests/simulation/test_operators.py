@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.simulation.operators.history import History, Step, shrink
-from tests.simulation.test_schedules import simulate
+from tests.simulation.process import simulate
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(3000)]
 CHUNK = 500

@@ -2,29 +2,15 @@
 
 from __future__ import annotations
 
-import os
 import re
-import subprocess
-import sys
 
 import pytest
 
-from tests.support.running_pool import ROOT
+from tests.simulation.process import simulate
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(3000)]
 SCHEDULES = {"quick": 100, "default": 160, "soak": 10_000}
 """A fixed number, so that a seed means the same schedules on every machine. 1,000 take about 80 seconds."""
-
-
-def simulate(*arguments: str, module: str = "tests.simulation") -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        [sys.executable, "-m", module, *arguments],
-        cwd=ROOT,
-        env={**os.environ, "PYTHONHASHSEED": "0"},
-        capture_output=True,
-        text=True,
-        check=False,
-    )
 
 
 @pytest.mark.longer_with_soak
