@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import signal
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from hsm_pool.client import audit_calls, real_clock
@@ -15,8 +15,16 @@ from mhsm.audit.v1 import audit_pb2
 
 _SIGNAL_SECONDS: Final = 10.0
 _POLL_SECONDS: Final = 0.005
+_STATUS_POLL_SECONDS: Final = 0.25
 _CALL_SECONDS: Final = 2.0
 _ROUNDING_SECONDS: Final = 0.002
+
+
+def wait_until(condition: Callable[[], bool], seconds: float) -> None:
+    """Poll a condition that another fault may keep false, and return after ``seconds`` at the latest."""
+    deadline = real_clock.monotonic() + seconds
+    while not condition() and real_clock.monotonic() < deadline:
+        time.sleep(_STATUS_POLL_SECONDS)
 
 
 def signal_took_effect(process_id: int | None, number: signal.Signals) -> bool:

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import random
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from dataclasses import replace
 from typing import Final
 
-from hsm_pool.client import real_clock
 from hsm_pool.tools.chaos.faults.disks import needs_replaceable_partition, replace_partition, replaceable
-from hsm_pool.tools.chaos.faults.effects import have_exited
+from hsm_pool.tools.chaos.faults.effects import have_exited, wait_until
 from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault, not_injected
 from hsm_pool.tools.chaos.faults.links import needs_hosts
 from hsm_pool.tools.chaos.on_hosts import SOURCES, PoolOnHosts
@@ -19,14 +18,7 @@ from hsm_pool.tools.chaos.under_test import PARTITIONS, PoolUnderTest, serves
 _START_SECONDS: Final = 15.0
 _LAST_HOST_SECONDS: Final = 12.0
 """How long the last host stays off if the first two respond but do not serve."""
-_POLL_SECONDS: Final = 0.5
 _SERVE_SECONDS: Final = 2.0
-
-
-def _wait_until(condition: Callable[[], bool], seconds: float) -> None:
-    deadline = real_clock.monotonic() + seconds
-    while not condition() and real_clock.monotonic() < deadline:
-        time.sleep(_POLL_SECONDS)
 
 
 def _cut_power(pool: PoolOnHosts, indexes: Iterable[int]) -> list[int]:
@@ -58,11 +50,11 @@ def _outage(pool: PoolOnHosts, order: list[int]) -> ActiveFault:
 
     def end() -> None:
         pool.boot(first)
-        _wait_until(lambda: any(pool.statuses([first])), _START_SECONDS)
+        wait_until(lambda: any(pool.statuses([first])), _START_SECONDS)
         pool.boot(second)
-        _wait_until(lambda: any(pool.statuses([second])), _START_SECONDS)
+        wait_until(lambda: any(pool.statuses([second])), _START_SECONDS)
         # Two hosts are a quorum. Let the clients see what they serve without the third.
-        _wait_until(lambda: any(map(serves, pool.statuses([first, second]))), _LAST_HOST_SECONDS)
+        wait_until(lambda: any(map(serves, pool.statuses([first, second]))), _LAST_HOST_SECONDS)
         time.sleep(_SERVE_SECONDS)
         pool.boot(last)
 
