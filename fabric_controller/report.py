@@ -237,7 +237,9 @@ def recovery_hints(snapshot: PoolSnapshot, work: Work, besides: int | None) -> I
             yield f"mhsm-fabric replace {view.index}"
         elif not view.responding:
             logs = f"{log} and node-agent-{view.index}.log beside it"
-            yield f"partition {view.index} does not respond: see {logs}; if its disk was lost, replace it"
+            yield f"partition {view.index} does not respond: check the network, and see {logs}"
+            if others_suffice:  # otherwise its disk may have the only copy of the newest writes
+                yield "if its disk was lost, replace it"
 
 
 def halt_hints(snapshot: PoolSnapshot, work: Work) -> list[str]:

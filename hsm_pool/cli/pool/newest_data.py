@@ -13,10 +13,17 @@ _KEEP: Final = (
 
 def lines(rows: list[dict[str, Any]]) -> Iterator[str]:
     if ahead := [row for row in rows if row["ahead_of_store"]]:
-        yield f"{_newest(ahead)}: the store and any backup taken now can lack acknowledged changes"
+        yield (
+            f"partition {_newest(ahead)['index']} has applied the newest data: "
+            "the store and any backup taken now can lack acknowledged changes"
+        )
     elif _is_stopped_by_lost_disk(rows):
         if known := [row for row in rows if row["saved_sequence"] and not row["store_disk_lost"]]:
-            yield f"of the machines that respond, {_newest(known)}"
+            row = _newest(known)
+            yield (
+                f"of the intact disks that respond, that of partition {row['index']} is the newest "
+                f"(transaction {row['saved_sequence']})"
+            )
         for index in _silent(rows):
             yield f"partition {index} does not respond, and may have the only copy of the newest data"
 
@@ -42,9 +49,5 @@ def _silent(rows: list[dict[str, Any]]) -> list[int]:
     return [row["index"] for row in elsewhere if row["state"] == "UNREACHABLE" and not row["store_disk_lost"]]
 
 
-def _newest(rows: list[dict[str, Any]]) -> str:
-    row = max(rows, key=lambda row: row["saved_sequence"] or 0)
-    text = f"partition {row['index']} has applied the newest data"
-    if row["saved_sequence"]:
-        text += f" (transaction {row['saved_sequence']})"
-    return text
+def _newest(rows: list[dict[str, Any]]) -> dict[str, Any]:
+    return max(rows, key=lambda row: row["saved_sequence"] or 0)

@@ -105,6 +105,7 @@ def test_no_write_is_lost_and_the_printed_remedies_repair_the_pool(after_power_c
         else:
             await_rejection(machines, lost)
             status = machines.status()
+            assert f"that of partition {first + second - lost} is the newest" in status.stdout
             assert f"partition {last} does not respond, and may have the only copy" in status.stdout
             assert status.stderr == f"hint: start the machine of partition {last}, and keep its disk\n"
         machines.up(last)

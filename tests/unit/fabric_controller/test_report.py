@@ -18,6 +18,7 @@ from fabric_controller.observe import (
 from fabric_controller.planner import INCARNATIONS_PER_ADMISSION
 from fabric_controller.report import (
     drain_blocker,
+    recovery_hints,
     resume_blocker,
     state_cell,
     suggestions,
@@ -191,3 +192,9 @@ def test_blocked_drain_and_resume_give_a_reason() -> None:
     assert resume_blocker(picture(PROVISIONED, OLD, OLD).view(0), Work()) == (
         "partition 0 is PROVISIONED: only a drained partition can be resumed"
     )
+
+
+@pytest.mark.parametrize(("second", "is_advised"), [(OLD, True), (QUARANTINED, False)])
+def test_a_silent_partition_is_offered_for_replacement_only_if_two_others_serve(second, is_advised):
+    lines = recovery_hints(picture(OLD, second, None), Work(), None)
+    assert ("if its disk was lost, replace it" in lines) == is_advised
