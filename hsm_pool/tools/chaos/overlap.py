@@ -104,6 +104,8 @@ class OverlapInjector(FaultInjector):
         first.observe()  # the second fault may hide the effect
         overlap: Overlap | None = Overlap(number, "fault")
         lacks_target = first.record.name in OUTAGES and classes[1] not in {"link", "clock"}
+        if classes == ("power", "drain"):  # the pool rejects every drain while a host is off
+            lacks_target = True
         if not first.active.lasts or rng.random() < _RECOVERY_SHARE or lacks_target:
             self._end(first, operators)
             if first.record.name in DISK_LOSSES:
