@@ -56,7 +56,10 @@ _SHARE_REFUSED_BECAUSE = {
     "mhsm security-domain status\nmhsm security-domain fetch-file --output FILE",
 }
 DOWNLOAD = inactive_pool.DOWNLOAD
-_OTHER_DOMAIN = "a lost pool's backup needs a new pool with its security domain\nmhsm help recovery"
+_OTHER_DOMAIN = (
+    "a lost pool's backup needs a new pool with the security-domain file of its generation\n"
+    "mhsm help recovery"
+)
 REPLACE_BACKUP_KEY = (
     "mhsm security-domain new-generation --required N --output generation.json --officer CERTIFICATE...\n"
     "then take a new backup, and keep the old security-domain file for the earlier ones"

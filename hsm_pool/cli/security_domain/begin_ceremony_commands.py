@@ -387,7 +387,7 @@ def require_no_ceremony(pool: Pool, partitions: Iterable[int]) -> None:
         try:
             ceremony = pool.get_ceremony(index)
         except MHSMError as error:
-            echo(f"warning: partition {index} may be in a ceremony: {error.message}", err=True)
+            echo(f"warning: cannot check partition {index} for a ceremony: {error.message}", err=True)
             continue
         if ceremony:
             fail(
