@@ -111,11 +111,12 @@ class PoolClock:
         """Record a renewal's timestamp, and advance the pool time as far as a confirmed clock supports."""
         now = boot_time()
         offset = wall_time_ms / 1000 - now
+        own_offset = self.wall_time_ms() / 1000 - now
         self._reports[index] = (offset, now)
         if index != self._index:
-            self._trust.compare(index, offset, self._own_offset(), now)
+            self._trust.compare(index, offset, own_offset, now)
         elif self._is_outvoted():
-            self._trust.outvote(self._own_offset(), now)
+            self._trust.outvote(own_offset, now)
         confirmed = self._trust.confirmed_offset
         if confirmed is not None:
             confirmed_ms = int(1000 * (confirmed + now))
