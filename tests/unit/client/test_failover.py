@@ -92,7 +92,8 @@ def test_only_errors_that_may_differ_on_another_partition_are_retried(
     with pytest.raises(MHSMError) as raised:
         call("create_key", "k", **AES)
     assert type(raised.value) is kind
-    assert sum(servers.count("CreateKey")) == (3 if kind in {errors.NotActivated, errors.PoolLocked} else 1)
+    tried_on_each = {errors.NotActivated, errors.PoolLocked, errors.VersionUnreadable}
+    assert sum(servers.count("CreateKey")) == (3 if kind in tried_on_each else 1)
 
 
 def test_the_client_honors_the_retry_delay_of_an_overloaded_pool(
