@@ -10,11 +10,13 @@ from mhsm.enclave.v1 import enclave_pb2
 from mhsm.pool.v1 import pool_pb2
 
 _RELEASED_REASONS: Final = {
-    "firmware: ": FaultCause.FAULTY_FIRMWARE,
-    r"a record of transaction \d+ cannot be read although it matches": FaultCause.UNREADABLE_RECORD,
-    "the store was rolled back": FaultCause.STORE_ROLLED_BACK,
-    "the store does not contain the head": FaultCause.STORE_ROLLED_BACK,
-    "this partition runs firmware below": FaultCause.FIRMWARE_BELOW_FLOOR,
+    re.compile("firmware: "): FaultCause.FAULTY_FIRMWARE,
+    re.compile(
+        r"a record of transaction \d+ cannot be read although it matches"
+    ): FaultCause.UNREADABLE_RECORD,
+    re.compile("the store was rolled back"): FaultCause.STORE_ROLLED_BACK,
+    re.compile("the store does not contain the head"): FaultCause.STORE_ROLLED_BACK,
+    re.compile("this partition runs firmware below"): FaultCause.FIRMWARE_BELOW_FLOOR,
 }
 """How the reasons of release 1.4 and earlier begin. The rest of a reason may quote a tampered store."""
 
@@ -32,7 +34,7 @@ def cause_of(status: pool_pb2.GetPartitionStatusResponse) -> str:
 
 def _translate_released_reason(status: pool_pb2.GetPartitionStatusResponse) -> str:
     for pattern, cause in _RELEASED_REASONS.items():
-        if re.match(pattern, status.state_reason):
+        if pattern.match(status.state_reason):
             return cause
     if status.state == enclave_pb2.PARTITION_STATE_QUARANTINED:
         return FaultCause.TAMPERED
