@@ -40,6 +40,7 @@ __all__ = [
     "manifest_of",
     "restore",
     "restore_key",
+    "restore_warning",
     "search_and_restore",
     "take",
     "verify_parts",

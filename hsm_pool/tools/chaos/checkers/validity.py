@@ -6,6 +6,8 @@ from typing import Final, NamedTuple
 
 from hsm_pool import limits
 
+__all__ = ["Validity"]
+
 AHEAD_SECONDS_MAX: Final = 2 * limits.CLOCK_SKEW_SECONDS_MAX
 BEHIND_SECONDS_MAX: Final = limits.LEASE_SECONDS + 2 * limits.CLOCK_SKEW_SECONDS_MAX
 """How far the pool time may be from the real time. It advances only with lease renewals."""
