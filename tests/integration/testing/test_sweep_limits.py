@@ -91,7 +91,8 @@ def test_an_outage_outlasts_any_number_of_retries_until_its_time_limit(sweep):
     loop = "for attempt in 1 2 3 4 5 6 7 8; do create a && exit; done; true"
     assert outcomes(sweep(loop, ("outage",))) == {"KeyCreate a": "failed"}
     (case,) = sweep("until create a; do sleep 0.2; done", ("outage",), timeout_seconds=3)["cases"]
-    assert case["warning"].startswith("it outlasted the outage")
+    # A fast machine makes enough attempts to get the warning about short pauses too.
+    assert "it outlasted the outage" in case["warning"]
 
 
 def test_a_slow_request_is_reached_although_the_client_has_gone(sweep):
