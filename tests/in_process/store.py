@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterator, Mapping, Sequence
 
+from hsm_pool.common.member_health import MemberHealth
 from hsm_pool.partition.store.etcd_client import (
     Committed,
     Conflict,
@@ -85,6 +86,9 @@ class MemoryStore:
         return MemberStatus(size, size, alarm=False, corrupt=False, version="3.6.0", revision=0)
 
     nearest_status = member_status
+
+    def member_health(self) -> list[MemberHealth]:
+        return [MemberHealth.HEALTHY] * 3
 
     def compact(self, revision: int) -> None:
         """Keep the history."""

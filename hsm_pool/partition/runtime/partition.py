@@ -34,6 +34,7 @@ from hsm_pool.partition.runtime.activation import Activation
 from hsm_pool.partition.runtime.firmware import PartitionFirmware
 from hsm_pool.partition.runtime.firmware_faults import FirmwareFaults
 from hsm_pool.partition.runtime.healing import KeyProvider, PeerSilent
+from hsm_pool.partition.runtime.health_checks import HealthChecks
 from hsm_pool.partition.runtime.key_search import KeySearch
 from hsm_pool.partition.runtime.lifecycle import Lifecycle
 from hsm_pool.partition.runtime.peer_disks import PeerDisks
@@ -90,6 +91,7 @@ class Partition:
             settings, self.state_directory.incarnation, self.attester, anchors.owner_root, cosign_peer
         )
         self.store = store or EtcdClient(settings.store)
+        self.health = HealthChecks(settings, self.store)
         self.key_provider = KeyProvider(self.attester, self.verifier, settings.pool_id)
         self.key_generator = KeyGenerator()
         self.on_violation: Callable[[Operation, Violation], None] = lambda *_: None

@@ -16,6 +16,7 @@ import grpc
 
 from hsm_pool import limits
 from hsm_pool.common import inner_channels
+from hsm_pool.common.member_health import MemberHealth
 from hsm_pool.common.settings import StoreSettings
 from mhsm.etcd.v3 import rpc_pb2, rpc_pb2_grpc
 
@@ -346,6 +347,26 @@ class EtcdClient:
         except grpc.RpcError as error:
             raise EtcdError(_code(error)) from None
         return _member_status(response)
+
+    def member_health(self) -> list[MemberHealth]:
+        """Check all endpoints at once, within ``CALL_SECONDS``. Nothing is written."""
+        read = rpc_pb2.RangeRequest(key=self._key(""), keys_only=True)
+        checks = [
+            (
+                endpoint.kv.Range.future(read, timeout=CALL_SECONDS),
+                endpoint.maintenance.Status.future(rpc_pb2.StatusRequest(), timeout=CALL_SECONDS),
+            )
+            for endpoint in self._endpoints
+        ]
+        health = []
+        for linearizable_read, status in checks:
+            if linearizable_read.exception() is None:
+                health.append(MemberHealth.HEALTHY)
+            elif status.exception() is None:
+                health.append(MemberHealth.NO_QUORUM)
+            else:
+                health.append(MemberHealth.UNREACHABLE)
+        return health
 
     def reads(self, number: int) -> bool:
         """Return whether a member responds to a read, which it does not while it is being defragmented."""
