@@ -17,21 +17,28 @@ _TASKS_MIN: Final = 256
 """An idle pool has about 200 tasks."""
 _ADVICE: Final = "allow at least 1024, for example with docker run --pids-limit or systemd's TasksMax"
 _CGROUPS: Final = Path("/sys/fs/cgroup")
+_MEMBERSHIP: Final = Path("/proc/self/cgroup")
 
 
-def _limited_cgroups() -> dict[Path, int]:
-    """Return the limit of this process's cgroup and of its visible ancestors, for cgroup v1 and v2."""
-    limits = {}
+def _watched_cgroups() -> dict[Path, int | None]:
+    """Map each cgroup (v1 or v2) that may count this process's denials to its limit, if that is visible."""
+    watched: dict[Path, int | None] = {}
     with suppress(OSError):
-        for line in Path("/proc/self/cgroup").read_text().splitlines():
+        for line in _MEMBERSHIP.read_text().splitlines():
             _, controllers, name = line.split(":", 2)
             if controllers not in {"", "pids"}:
                 continue
             own = Path(name.lstrip("/"))
-            for cgroup in (_CGROUPS / controllers / path for path in (own, *own.parents)):
+            lineage = [_CGROUPS / controllers / path for path in (own, *own.parents)]
+            limits = {}
+            for cgroup in lineage:
                 with suppress(OSError, ValueError):  # the file is missing, or contains "max"
                     limits[cgroup] = int((cgroup / "pids.max").read_text(encoding="ascii"))
-    return limits
+            watched.update(limits)
+            # With cgroup v1, or before Linux 6.11, the forking cgroup counts the denials of its ancestors.
+            if forking := next(filter(_denials, lineage), None):
+                watched[forking] = min(limits.values(), default=None)
+    return watched
 
 
 def _denials(cgroup: Path) -> str:
@@ -43,9 +50,9 @@ def _denials(cgroup: Path) -> str:
 @contextmanager
 def explained() -> Iterator[None]:
     """Warn about a low limit, and replace an error of the block if a limit was reached meanwhile."""
-    limits = _limited_cgroups()
+    limits = _watched_cgroups()
     denials = {cgroup: _denials(cgroup) for cgroup in limits}
-    lowest = min(limits.values(), default=_TASKS_MIN)
+    lowest = min(filter(None, limits.values()), default=_TASKS_MIN)
     if lowest < _TASKS_MIN:  # gRPC may abort this process before it can report anything
         echo(f"warning: the limit of {lowest} processes and threads is too low; {_ADVICE}", err=True)
     try:
@@ -53,6 +60,7 @@ def explained() -> Iterator[None]:
     except Exception as error:
         for cgroup, limit in limits.items():
             if _denials(cgroup) != denials[cgroup]:
-                message = f"the pool ran out of threads: its cgroup allows {limit} processes and threads"
+                cause = f"its cgroup allows {limit}" if limit else "a parent cgroup limits its"
+                message = f"the pool ran out of threads: {cause} processes and threads"
                 raise Failure(message, _ADVICE, UNREACHABLE) from error
         raise
