@@ -2,7 +2,7 @@
 
 After the partitions have begun to serve, ``mhsm up`` may still have to load seed data and export the CA
 certificates. Until it is done, it keeps a marker in the data directory. The marker is a symbolic link to the
-command's entry in /proc. If the command is killed, that entry disappears, and the dangling link is ignored.
+command's entry in /proc. If the command is killed, the dangling link is ignored.
 """
 
 from __future__ import annotations
@@ -31,4 +31,14 @@ def marked(directory: Path) -> Iterator[None]:
 
 
 def is_marked(directory: Path) -> bool:
-    return os.path.exists(directory / _MARKER)  # noqa: PTH110 - never raises
+    try:
+        process_id = int((directory / _MARKER).readlink().parent.name)
+    except (OSError, ValueError):
+        return False
+    try:
+        # Not by following the link, because hidepid hides the command's entry from a partition.
+        with suppress(PermissionError):
+            os.kill(process_id, 0)
+    except (ProcessLookupError, OverflowError):
+        return False
+    return True

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import ctypes
 import os
+import select
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from typing import Final
@@ -26,6 +27,28 @@ def open_process(process_id: int) -> int:
 def send_signal(descriptor: int, number: int) -> None:
     """Raise ProcessLookupError if the process has exited and was reaped."""
     _system_call(_SEND_SIGNAL, descriptor, number, 0, 0)
+
+
+def has_exited(process_id: int) -> bool:
+    """Check a process without /proc. Without pidfd, a zombie counts as running."""
+    try:
+        descriptor = open_process(process_id)
+    except OSError:
+        return group_of(process_id) is None
+    try:
+        poll = select.poll()
+        poll.register(descriptor, select.POLLIN)
+        return bool(poll.poll(0))
+    finally:
+        os.close(descriptor)
+
+
+def group_of(process_id: int) -> int | None:
+    """Return the id of a process's group, or None if the process does not exist."""
+    try:
+        return os.getpgid(process_id)
+    except OSError:
+        return None
 
 
 def signal_if(process_id: int, number: int, is_expected: Callable[[], bool]) -> bool:

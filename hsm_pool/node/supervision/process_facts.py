@@ -21,6 +21,7 @@ from hsm_pool.client.connection import (
     load_connection,
 )
 from hsm_pool.node.supervision import pidfd
+from hsm_pool.node.supervision.processes import HIDDEN, state_of
 
 _KINDS = {
     "supervisor": "supervisor",
@@ -133,7 +134,7 @@ def signal_descendant(process_id: int, number: signal.Signals, supervisor: int |
     """Like :func:`signal_own`, for a caller that has already identified the supervisor."""
     if supervisor is None:
         return False
-    return pidfd.signal_if(process_id, number, lambda: supervisor in _ancestors(process_id))
+    return pidfd.signal_if(process_id, number, lambda: _descends_from(process_id, supervisor))
 
 
 def stop_pool(directory: Path) -> None:
@@ -171,7 +172,7 @@ def suspended_process_id(directory: Path) -> int | None:
     if supervisor is None:
         return None
     for process_id, status in process_files("status").items():
-        if b"\nState:\tT" in status and supervisor in _ancestors(process_id):
+        if b"\nState:\tT" in status and _descends_from(process_id, supervisor):
             return process_id
     return None
 
@@ -188,6 +189,15 @@ def process_files(name: str) -> dict[int, bytes]:
 
 def _is_own(process_id: int) -> bool:
     return _status_field(process_id, "Uid:", 1) == os.getuid()
+
+
+def _descends_from(process_id: int, supervisor: int) -> bool:
+    ancestors = list(_ancestors(process_id))
+    if supervisor in ancestors:
+        return True
+    # The parent of a hidden process is unknown, but a pool's processes inherit the supervisor's group.
+    oldest = ancestors[-1]
+    return state_of(oldest) == HIDDEN and pidfd.group_of(oldest) == pidfd.group_of(supervisor)
 
 
 def _ancestors(process_id: int) -> Iterator[int]:

@@ -16,6 +16,14 @@ from pathlib import Path
 from hsm_pool.common import logs, process_environment
 from hsm_pool.common.regular_files import open_own_file
 from hsm_pool.common.settings import REST_SOCKET
+from hsm_pool.node.supervision import pidfd
+
+HIDDEN = "?"
+"""The state of a process that exists, but that /proc does not show.
+
+The mount option hidepid, which systemd's ProtectProc sets, hides partitions and node agents even from their
+own user, because they are not dumpable.
+"""
 
 _log = logs.ProblemLogger()
 _LOGS_RETAINED = 5
@@ -34,12 +42,23 @@ running, and its locks and ports would block its successor.
 
 
 def state_of(process_id: int | None) -> str:
-    """Return a process's one-letter state code from proc(5), or "" if the process does not exist."""
+    """Return a process's one-letter state code from proc(5), HIDDEN, or "" if the process does not exist."""
+    if process_id is None or not 0 < process_id < 2**31:
+        return ""
     try:
         status = Path(f"/proc/{process_id}/stat").read_text()
     except OSError:
-        return ""
+        return "" if pidfd.has_exited(process_id) else HIDDEN
     return status.rpartition(")")[2].split()[0]
+
+
+def cpu_time_ns(process_id: int) -> int | None:
+    """Return the CPU time that a process has used, even a hidden one, or None if it is not available."""
+    clock_id = (~process_id << 3) | 2  # what clock_getcpuclockid(3) returns on Linux
+    try:
+        return time.clock_gettime_ns(clock_id)
+    except OSError:
+        return None
 
 
 def is_running(process_id: int) -> bool:

@@ -27,7 +27,7 @@ from typing import Final
 from hsm_pool.common import logs
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.provisioning.ports import first_taken
-from hsm_pool.node.supervision.processes import state_of
+from hsm_pool.node.supervision.processes import HIDDEN, cpu_time_ns, state_of
 
 _log = logs.ProblemLogger()
 CHECK_SECONDS: Final = 0.25
@@ -53,6 +53,7 @@ class SharedPort:
     def __init__(self, port: int, address: str = "127.0.0.1") -> None:
         self.endpoint = f"127.0.0.1:{port}"
         self._waited = [0] * PARTITIONS
+        self._cpu_times: dict[int, int | None] = {}
         self._polled_at = time.monotonic()
         # With SO_REUSEPORT, bind alone would succeed next to another pool of the same user.
         if first_taken([f"{address}:{port}"]):
@@ -81,7 +82,7 @@ class SharedPort:
             return
         self._polled_at = now
         for index, listener in enumerate(self._sockets):
-            if not _connections_wait(listener) or state_of(process_ids[index]) not in _PAUSED_OR_GONE:
+            if not _connections_wait(listener) or not self._is_paused_or_gone(index, process_ids[index]):
                 self._waited[index] = 0
                 continue
             self._waited[index] += 1
@@ -89,6 +90,15 @@ class SharedPort:
                 self._waited[index] = 0
                 _log.warning("partition is not accepting connections", partition=index)
                 self.stop_listening(index)
+
+    def _is_paused_or_gone(self, index: int, process_id: int | None) -> bool:
+        state = state_of(process_id)
+        if process_id is None or state != HIDDEN:
+            return state in _PAUSED_OR_GONE
+        # A running partition uses CPU time while connections wait for it.
+        before = self._cpu_times.get(index)
+        self._cpu_times[index] = cpu_time_ns(process_id)
+        return before is not None and before == self._cpu_times[index]
 
 
 def _kernel_migrates_connections() -> bool:
