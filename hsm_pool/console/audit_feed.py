@@ -15,6 +15,7 @@ from hsm_pool.cli.common.exit_codes import Failure
 from hsm_pool.client import audit_calls
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.audit_record import AuditRecord
+from hsm_pool.common.threads import NO_THREAD, try_start
 from hsm_pool.console import processes
 from hsm_pool.console.own_reads import OwnReads
 from hsm_pool.errors import InvalidField, MHSMError, PermissionDenied
@@ -178,5 +179,7 @@ class Verification:
             finally:
                 self._running.release()
 
-        if self._running.acquire(blocking=False):
-            threading.Thread(target=verify, name="verify", daemon=True).start()
+        thread = threading.Thread(target=verify, name="verify", daemon=True)
+        if self._running.acquire(blocking=False) and not try_start(thread):
+            self.outcome = Outcome(datetime.now(UTC), {}, NO_THREAD)
+            self._running.release()

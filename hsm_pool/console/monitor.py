@@ -21,6 +21,7 @@ from hsm_pool.cli.pool.status_command import process_state, read_regions, read_s
 from hsm_pool.client.connection import Connection, PartitionConnection
 from hsm_pool.client.region_pair import Status
 from hsm_pool.common.regular_files import read_own_file
+from hsm_pool.common.threads import try_start
 from hsm_pool.console.clients import ADMINISTRATOR, Clients
 from hsm_pool.console.problems import EXPECTED, Problem, problem_of
 
@@ -127,7 +128,8 @@ class Monitor:
             self._wanted_until = time.monotonic() + _IDLE_SECONDS
             if self._thread is None:
                 self._thread = threading.Thread(target=self._run, name="monitor", daemon=True)
-                self._thread.start()
+                if not try_start(self._thread):
+                    self._thread = None
             if not self._changed.wait_for(lambda: self._is_current, _FIRST_SAMPLE_SECONDS):
                 problem = Problem("unreachable", 503, "The pool is unreachable", "it has not responded yet")
                 return [Sample(time.time(), problem=problem)], []

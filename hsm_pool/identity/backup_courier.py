@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple
 
 from hsm_pool.cloud import internal_errors
 from hsm_pool.common.backup_job import BackupJob, Status
+from hsm_pool.common.threads import try_start
 from hsm_pool.errors import MHSMError
 
 JOB_SECONDS_MAX: Final = 3_000.0
@@ -129,11 +130,13 @@ class BackupCourier:
                 raise TooManyJobs
             self._last_centiseconds = max(self._last_centiseconds + 1, int(time.time() * 100))
             job = _Job({**request, "centiseconds": self._last_centiseconds}, is_check)
+            thread = threading.Thread(target=self._run, args=(job,), name=f"backup-{job.job_id}", daemon=True)
+            if not try_start(thread):
+                raise TooManyJobs
             self._jobs[job.job_id] = job
             finished = [job_id for job_id, known in self._jobs.items() if not known.in_progress]
             for job_id in finished[: max(0, len(self._jobs) - _RETAINED_JOBS_MAX)]:
                 del self._jobs[job_id]
-        threading.Thread(target=self._run, args=(job,), name=f"backup-{job.job_id}", daemon=True).start()
         return asdict(job.status()), overlaps
 
     def get(self, job_id: str) -> dict[str, Any] | None:

@@ -13,6 +13,7 @@ import grpc
 from hsm_pool.common import inner_channels, logs, process_environment
 from hsm_pool.common.disk_reports import DiskReport, DiskVersion, PeerView
 from hsm_pool.common.settings import NodeSettings, StoreMemberSettings
+from hsm_pool.common.threads import WorkerPool
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.etcd import membership, store_member
 from hsm_pool.node.etcd.membership import Membership
@@ -74,6 +75,7 @@ class DiskWatch:
         self._delivered = dict.fromkeys(self._channels, DiskReport())
         self._stopping = threading.Event()
         self.reader = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        self._workers = WorkerPool(PARTITIONS, "disk-report")
         self._thread = threading.Thread(target=self._run, name="disk", daemon=True)
         self._thread.start()
 
@@ -88,6 +90,7 @@ class DiskWatch:
         for channel in self._channels.values():
             channel.close()
         self._thread.join()
+        self._workers.shutdown()
         os.close(self.reader)
 
     def _run(self) -> None:
@@ -111,21 +114,17 @@ class DiskWatch:
         is_repeated = report.lost or report.used_admission > 0
         return is_repeated or self._disk.awaits(peer) or report != self._delivered[peer]
 
+    def _call(self, peer: int, report: DiskReport) -> node_pb2.GetAdmissionResponse:
+        stub = node_pb2_grpc.NodeServiceStub(self._channels[peer])
+        return stub.GetAdmission(_to_request(report), timeout=_CALL_SECONDS)
+
     def _send(self, reports: Mapping[int, DiskReport]) -> dict[int, PeerView]:
-        try:
-            calls = {
-                peer: node_pb2_grpc.NodeServiceStub(self._channels[peer]).GetAdmission.future(
-                    _to_request(report), timeout=_CALL_SECONDS
-                )
-                for peer, report in reports.items()
-            }
-        except ValueError:  # the channels have just been closed
-            return {}
+        calls = {peer: self._workers.submit(self._call, peer, report) for peer, report in reports.items()}
         views = {}
         for peer, call in calls.items():
             try:
                 response = call.result()
-            except (grpc.RpcError, grpc.FutureCancelledError):
+            except (grpc.RpcError, ValueError):  # a closed channel raises ValueError
                 continue
             self._delivered[peer] = reports[peer]
             version = None

@@ -11,6 +11,7 @@ import grpc
 
 from hsm_pool.common import inner_channels
 from hsm_pool.common.settings import NodeSettings
+from hsm_pool.common.threads import try_start
 from mhsm.node.v1 import node_pb2, node_pb2_grpc
 
 _CALL_SECONDS = 1.0
@@ -65,8 +66,8 @@ class ExitNotices:
         self._threads = [thread for thread in self._threads if thread.is_alive()]
         for endpoint in self._endpoints:
             thread = threading.Thread(target=self._notify, args=(endpoint, exited), daemon=True)
-            thread.start()
-            self._threads.append(thread)
+            if try_start(thread):  # otherwise the peer waits until the lease expires
+                self._threads.append(thread)
 
     def close(self) -> None:
         """Wait until all pending process-exit notifications have been delivered or have timed out."""

@@ -8,7 +8,8 @@ from dataclasses import dataclass
 from enum import IntEnum
 
 from hsm_pool import limits
-from hsm_pool.errors import CeremonyState, InvalidField
+from hsm_pool.common.threads import NO_THREAD, try_start
+from hsm_pool.errors import CeremonyState, InvalidField, Overloaded
 from hsm_pool.partition.attestation.evidence import exchange_key_report_data
 from hsm_pool.partition.ceremony.ceremony_start import start_child
 from hsm_pool.partition.ceremony.parent import CeremonyChild
@@ -182,9 +183,11 @@ class Attempts:
         # The shares and exchange key must not outlive the attempt, even if no further request arrives.
         timer = threading.Timer(limits.CEREMONY_SECONDS, self._expire, (attempt,))
         timer.daemon = True
+        if not try_start(timer):
+            child.close()
+            raise Overloaded(NO_THREAD)
         attempt.timer = timer
         self.current = attempt
-        timer.start()
         return attempt
 
     def _expire(self, attempt: Attempt) -> None:

@@ -16,7 +16,8 @@ from typing import Final, NoReturn
 
 import structlog
 
-from hsm_pool.errors import CeremonyState, PartitionStarting
+from hsm_pool.common.threads import NO_THREAD
+from hsm_pool.errors import CeremonyState, Overloaded, PartitionStarting
 from hsm_pool.partition.ceremony.parent import CeremonyChild
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.sandbox import confinement
@@ -46,6 +47,8 @@ def start_child(
     except BaseException as error:
         if child:
             child.close()
+        if isinstance(error, BlockingIOError):  # fork(2) reached a limit on tasks
+            raise Overloaded(NO_THREAD) from None
         never_started = isinstance(error, OSError | CeremonyState) and not (child and child.responded)
         if never_started and (replaced := confinement.replaced()):
             _log.warning(

@@ -11,7 +11,8 @@ import threading
 from contextlib import suppress
 
 from hsm_pool.common import process_environment
-from hsm_pool.errors import CeremonyState, InvalidField, MHSMError, ShareRefused
+from hsm_pool.common.threads import NO_THREAD, try_start
+from hsm_pool.errors import CeremonyState, InvalidField, MHSMError, Overloaded, ShareRefused
 from hsm_pool.partition.ceremony.frames import read_frame, write_frame
 from mhsm.ceremony.v1 import ceremony_pb2
 
@@ -48,7 +49,8 @@ class CeremonyChild:
         assert self._process.stdin
         assert self._process.stdout
         timer = threading.Timer(_RESPONSE_SECONDS, self._process.kill)
-        timer.start()
+        if not try_start(timer):
+            raise Overloaded(NO_THREAD)
         try:
             write_frame(self._process.stdin, request)
             response = read_frame(self._process.stdout, ceremony_pb2.CeremonyResponse)

@@ -9,7 +9,7 @@ import math
 import os
 import threading
 from collections.abc import Callable
-from concurrent.futures import CancelledError, ThreadPoolExecutor
+from concurrent.futures import CancelledError
 from concurrent.futures import TimeoutError as FutureTimeoutError
 from dataclasses import dataclass
 
@@ -28,6 +28,7 @@ from hsm_pool.common.algorithms import (
 )
 from hsm_pool.common.key_kinds import enum_message
 from hsm_pool.common.secret import SecretBytes
+from hsm_pool.common.threads import WorkerPool
 from hsm_pool.errors import InvalidField, Overloaded
 from hsm_pool.partition.core.model import Curve, KeyPayload, KeyType
 from hsm_pool.partition.crypto.loaded_keys import MLDSAPrivateKey, MLKEMPrivateKey
@@ -197,7 +198,7 @@ class KeyGenerator:
     """Generates keys. RSA keys are generated in worker threads, where the library releases the GIL."""
 
     def __init__(self) -> None:
-        self._executor = ThreadPoolExecutor(_WORKERS, thread_name_prefix="key-generator")
+        self._executor = WorkerPool(_WORKERS, "key-generator")
         self._slots = threading.BoundedSemaphore(_WAITING_MAX)
 
     def generate(

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import TypeVar
 
+from hsm_pool.common.threads import NO_THREAD, try_start
 from hsm_pool.errors import FirmwareUnavailable
 
 T = TypeVar("T")
@@ -46,8 +47,11 @@ class BoundedReads:
 
         if not self._free.acquire(timeout=wait_seconds):
             raise FirmwareUnavailable(_NO_RESPONSE)
-        self._thread = threading.Thread(target=work, name="firmware repository", daemon=True)
-        self._thread.start()
+        thread = threading.Thread(target=work, name="firmware repository", daemon=True)
+        if not try_start(thread):
+            self._free.release()
+            raise FirmwareUnavailable(NO_THREAD)
+        self._thread = thread
         try:
             return result.result(timeout_seconds)
         except TimeoutError:

@@ -7,8 +7,10 @@ from typing import Any
 
 import grpc
 
+from hsm_pool import limits
 from hsm_pool.common import inner_channels
 from hsm_pool.common.settings import PartitionSettings
+from hsm_pool.common.threads import WorkerPool
 from hsm_pool.partition.deadline import Deadline
 from mhsm.peer.v1 import peer_pb2_grpc
 
@@ -34,6 +36,8 @@ class PeerBroadcast:
         self._stubs = {
             index: peer_pb2_grpc.PeerServiceStub(channel) for index, channel in self._channels.items()
         }
+        # Not gRPC's futures: if their thread fails to start once, no later one on the channel completes.
+        self._workers = WorkerPool(limits.CALLS_IN_FLIGHT_MAX, "peer-call")
         self._lock = threading.Lock()
         self._closed = False
 
@@ -48,19 +52,21 @@ class PeerBroadcast:
         Raises:
             WouldBlock: The call is running on a thread that must not block.
         """
+        until = Deadline.after(seconds)
+
+        def send(stub: peer_pb2_grpc.PeerServiceStub) -> Any:
+            return getattr(stub, method)(request, timeout=until.remaining())
+
         responses, missing = [], []
         with deadline.idle():
             with self._lock:
                 if self._closed:
                     return [], list(self._stubs)
-                pending = {
-                    index: getattr(stub, method).future(request, timeout=seconds)
-                    for index, stub in self._stubs.items()
-                }
+                pending = {index: self._workers.submit(send, stub) for index, stub in self._stubs.items()}
             for index, future in pending.items():
                 try:
                     responses.append(future.result())
-                except (grpc.RpcError, grpc.FutureCancelledError):
+                except (grpc.RpcError, ValueError):  # a closed channel raises ValueError
                     missing.append(index)
         return responses, missing
 
@@ -69,3 +75,4 @@ class PeerBroadcast:
             self._closed = True
         for channel in self._channels.values():
             channel.close()
+        self._workers.shutdown()

@@ -21,6 +21,7 @@ from hsm_pool.partition.api.grpc.errors import final_status
 from hsm_pool.partition.api.grpc.server import _CLIENT_OPTIONS
 from tests.support.running_pool import until
 from tests.support.stock_grpc import FOUR_BYTES, OWN_CONNECTION, RANDOM, SECONDS, partition_channel, reason
+from tests.support.thread_limit import no_new_threads
 
 pytestmark = pytest.mark.slow
 
@@ -102,12 +103,18 @@ def test_a_listener_reuses_the_thread_that_became_idle_last():
     assert submit(backlog, threading.get_ident).result(SECONDS) == calls[1].result() != calls[0].result()
 
 
-def test_an_idle_thread_exits_and_is_replaced():
-    backlog = Backlog(1, 8, idle_seconds=0.01)
-    thread = submit(backlog, threading.current_thread).result(SECONDS)
-    thread.join(SECONDS)
-    assert not thread.is_alive()
-    assert submit(backlog, threading.current_thread).result(SECONDS) is not thread
+def test_a_call_whose_thread_cannot_start_is_overloaded():
+    release = threading.Event()
+    backlog = Backlog(4, 8)
+    with serving(lambda *_: release.wait(SECONDS) and b"", backlog) as method, no_new_threads("call"):
+        first = method.future(b"", timeout=SECONDS)
+        until(lambda: backlog.unfinished, SECONDS, "the first call")
+        second = method.future(b"", timeout=SECONDS)
+        assert reason(second) == "OVERLOADED"
+        check_retry_delay(second)
+        release.set()
+        assert reason(first) == "OK"
+        until(lambda: reason(method.future(b"", timeout=SECONDS)) == "OK", SECONDS, "a free thread")
 
 
 def test_a_thread_survives_a_call_that_raises():

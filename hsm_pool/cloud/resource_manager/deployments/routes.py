@@ -18,6 +18,7 @@ from hsm_pool.cloud.resource_manager.deployments.history import TYPE, History, R
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
 from hsm_pool.cloud.resource_manager.provider import POLL_SOON, ArmCall, ResourceType, group_not_found
 from hsm_pool.common.resource_ids import GROUP_TYPE, ResourceId
+from hsm_pool.common.threads import try_start
 
 if TYPE_CHECKING:
     from hsm_pool.cloud.resource_manager.deployments.runner import Runner
@@ -75,7 +76,9 @@ class Deployments:
             runner = self._runner(call, call.id)
             document = runner.begin()
             release = stack.pop_all().close
-        threading.Thread(target=runner.finish, args=(release,), name="deployment", daemon=True).start()
+        thread = threading.Thread(target=runner.finish, args=(release,), name="deployment", daemon=True)
+        if not try_start(thread):
+            runner.finish(release)  # the deployment is already stored as running
         document["properties"]["provisioningState"] = "Accepted"
         status = call.id.child("operationStatuses", document["properties"]["correlationId"])
         return Response(201, document, {"Azure-AsyncOperation": call.url(status), **POLL_SOON})

@@ -31,6 +31,7 @@ from hsm_pool.cloud.resource_manager.event_grid.webhooks import WebhookError, We
 from hsm_pool.cloud.resource_manager.first_pool import Connections, FirstPool
 from hsm_pool.common import event_feed, logs
 from hsm_pool.common.resource_ids import ResourceId
+from hsm_pool.common.threads import try_start
 
 FILE: Final = "deliveries.db"
 """The queues, in the cloud process's directory. They are apart from the resources, so that saving them delays
@@ -199,8 +200,9 @@ class Deliveries:
                 self._store.save_soon(instance)
         if queue.pending and self._sending.get(instance) is not queue:
             arguments = (ResourceId.parse(subscription["id"]).key, instance, queue)
-            threading.Thread(target=self._send_queue, args=arguments, name="webhook", daemon=True).start()
-            self._sending[instance] = queue
+            thread = threading.Thread(target=self._send_queue, args=arguments, name="webhook", daemon=True)
+            if try_start(thread):  # otherwise the next batch tries again
+                self._sending[instance] = queue
 
     def _remove_queues(self, instances: set[str]) -> None:
         for instance in instances:

@@ -11,6 +11,7 @@ import structlog
 from hsm_pool.cloud.documents import DocumentStore
 from hsm_pool.cloud.messages import ApiError
 from hsm_pool.cloud.resource_manager.event_grid.queues import EventQueue
+from hsm_pool.common.threads import try_start
 
 _SAVE_SECONDS: Final = 1.0
 _POSITION: Final = "/position"
@@ -61,7 +62,8 @@ class QueueStore:
         if self._timer is None and not self._is_closed:
             self._timer = threading.Timer(_SAVE_SECONDS, self._save)
             self._timer.daemon = True
-            self._timer.start()
+        if self._timer and self._timer.ident is None:
+            try_start(self._timer)  # if this fails, the next change tries again
 
     def close(self) -> None:
         """Run the scheduled save now, and ignore later changes."""

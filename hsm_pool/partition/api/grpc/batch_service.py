@@ -7,11 +7,11 @@ request pipeline as if its unary method had been called.
 from __future__ import annotations
 
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any
 
 from hsm_pool import limits
+from hsm_pool.common.threads import WorkerPool
 from hsm_pool.errors import InvalidField, PayloadTooLarge
 from hsm_pool.partition.api.grpc.errors import error_status
 from hsm_pool.partition.api.grpc.injected_faults import check_delivery, resource_of
@@ -40,7 +40,7 @@ class BatchService:
             "create_key": ("/mhsm.keys.v1.KeyService/CreateKey", keys.CreateKey),
             "import_key": ("/mhsm.keys.v1.KeyService/ImportKey", keys.ImportKey),
         }
-        self._writers = ThreadPoolExecutor(limits.BATCH_WRITES_RUNNING_MAX, "batch-write")
+        self._writers = WorkerPool(limits.BATCH_WRITES_RUNNING_MAX, "batch-write")
 
     def close(self) -> None:
         self._writers.shutdown(wait=False, cancel_futures=True)

@@ -5,12 +5,12 @@ from __future__ import annotations
 import threading
 from collections import Counter, deque
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
 import grpc
 
 from hsm_pool import limits
+from hsm_pool.common.threads import WorkerPool
 from hsm_pool.errors import Overloaded, PartitionStarting
 from hsm_pool.partition.api.grpc.call_watch import CallWatch
 from hsm_pool.partition.api.grpc.quotas import Quotas
@@ -57,7 +57,7 @@ class HealthWatchers:
         self._healthy = False
         self._queues: dict[str, deque[Watcher]] = {}
         self._senders: Counter[str] = Counter()
-        self._threads = ThreadPoolExecutor(_SENDERS, thread_name_prefix="health-send")
+        self._threads = WorkerPool(_SENDERS, "health-send")
         self._slow = CallWatch(limits.HEALTH_SEND_SECONDS_MAX)
         self._stopping = threading.Event()
         self._poller = threading.Thread(target=self._poll, name="health-poll", daemon=True)

@@ -10,7 +10,6 @@ separate listener is needed because gRPC cannot make client certificates optiona
 from __future__ import annotations
 
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -21,6 +20,7 @@ from grpc_health.v1 import health_pb2_grpc
 
 from hsm_pool import limits
 from hsm_pool.common.settings import Identity, PartitionSettings, listened_on
+from hsm_pool.common.threads import WorkerPool
 from hsm_pool.partition.api.connection_budget import connection_budget
 from hsm_pool.partition.api.grpc import reflection
 from hsm_pool.partition.api.grpc.audit_service import AuditService
@@ -299,7 +299,7 @@ class PlaneServers:
             )
 
     def start(self) -> None:
-        for server in self._servers:
+        for server, _ in self._servers:
             server.start()
         self._sweeper.start()
         with listening(self._metrics_endpoint):
@@ -311,9 +311,11 @@ class PlaneServers:
         self.health_watchers.close()
         self._call_streams.close()
         self._node_service.close()
-        stopped = [server.stop(_STOP_SECONDS) for server in self._servers]
+        stopped = [server.stop(_STOP_SECONDS) for server, _ in self._servers]
         for event in stopped:
             event.wait(2 * _STOP_SECONDS)
+        for _, workers in self._servers:
+            workers.shutdown(wait=False)
         self._batches.close()
         for watch in self._watches:
             watch.close()
@@ -353,15 +355,17 @@ def _server(
     guards: tuple[grpc.ServerInterceptor, ...] = (),
     options: tuple[tuple[str, int], ...] = _OPTIONS,
     client_certificates: bool = True,
-) -> grpc.Server:
+) -> tuple[grpc.Server, WorkerPool]:
     credentials = grpc.ssl_server_credentials(
         [(Path(identity.key_file).read_bytes(), Path(identity.certificate_file).read_bytes())],
         root_certificates=Path(identity.ca_file).read_bytes() if client_certificates else None,
         require_client_auth=client_certificates,
     )
     interceptor = create_interceptor(on_call=connections.observe_call)
+    # A node agent's long poll occupies one of the reserved threads.
+    workers = backlog or WorkerPool(_INTERNAL_THREADS, "call", reserved=2)
     server = grpc.server(
-        backlog or ThreadPoolExecutor(_INTERNAL_THREADS, thread_name_prefix="call"),
+        workers,
         interceptors=[*([backlog] if backlog else []), *filters, interceptor, *guards],
         options=(*options, ("grpc.max_allowed_incoming_connections", connections.limit)),
         maximum_concurrent_rpcs=None if backlog else limits.CALLS_IN_FLIGHT_MAX,
@@ -371,4 +375,4 @@ def _server(
         connections.port = server.add_secure_port(listened_on(endpoint), credentials)
         if connections.port == 0:
             raise OSError
-    return server
+    return server, workers

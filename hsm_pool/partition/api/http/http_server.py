@@ -7,7 +7,7 @@ import socket
 import ssl
 import threading
 from collections.abc import Callable
-from concurrent.futures import Future, ThreadPoolExecutor, wait
+from concurrent.futures import Future, wait
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final, Protocol
@@ -19,6 +19,8 @@ from hsm_pool import limits
 from hsm_pool.common import azure_hosts
 from hsm_pool.common.connections import LimitWarning
 from hsm_pool.common.settings import Identity
+from hsm_pool.common.threads import NO_THREAD, WorkerPool
+from hsm_pool.errors import Overloaded
 from hsm_pool.partition.api.connection_budget import connection_budget
 from hsm_pool.partition.api.http.connection import Connection
 from hsm_pool.partition.api.http.messages import HttpRequest, HttpResponse
@@ -50,6 +52,9 @@ class Application(Protocol):
             WouldBlock: ``inline`` is set and the request would block.
         """
 
+    def reject(self, request: HttpRequest, error: Overloaded) -> HttpResponse:
+        """Return the response to a request that will not be handled."""
+
     def flush_audit(self) -> HttpResponse | None:
         """Write the audit records of the requests that were handled on the event loop thread.
 
@@ -78,7 +83,7 @@ class HttpServer:
         """
         self._pending: list[tuple[Connection, HttpRequest]] = []
         """Requests received in this iteration of the event loop."""
-        self._threads = ThreadPoolExecutor(THREADS, thread_name_prefix="rest-call")
+        self._threads = WorkerPool(THREADS, "rest-call")
         self._in_progress: set[Future[None]] = set()
         self._loop = uvloop.new_event_loop()
         self._loop.set_exception_handler(_log_failure)
@@ -158,11 +163,11 @@ class HttpServer:
         min(sending, key=lambda other: other.until, default=connection).close()
 
     def _offload(self, connection: Connection, request: HttpRequest) -> None:
-        try:
-            future = self._threads.submit(self._handle_in_worker, connection, request)
-        except RuntimeError as error:  # the system cannot start another thread
-            _abort(connection, error)
+        if not self._threads.prepare_thread():
+            # Not at once, because responding dispatches the connection's next request.
+            self._loop.call_soon(connection.respond, self._application.reject(request, Overloaded(NO_THREAD)))
             return
+        future = self._threads.submit(self._handle_in_worker, connection, request)
         self._in_progress.add(future)
         future.add_done_callback(self._in_progress.discard)
 

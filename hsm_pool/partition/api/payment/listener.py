@@ -7,7 +7,6 @@ import socket
 import ssl
 import threading
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
@@ -16,6 +15,7 @@ import structlog
 import uvloop
 
 from hsm_pool.common.settings import PLAIN_PAYMENT_HOST, Identity, PartitionSettings, PaymentSettings
+from hsm_pool.common.threads import WorkerPool
 from hsm_pool.partition.api.grpc.listening import listening
 from hsm_pool.partition.api.http.shared_listener import SharedListener, bind
 from hsm_pool.partition.api.payment.connection import Connection
@@ -51,7 +51,7 @@ class HostListener:
         self._dispatcher = dispatcher
         self._scheduled: dict[Connection, None] = {}
         # A connection has at most one request on a worker thread, so none waits for a thread.
-        self._threads = ThreadPoolExecutor(limits.CONNECTIONS_MAX, thread_name_prefix="payment-call")
+        self._threads = WorkerPool(limits.CONNECTIONS_MAX, "payment-call")
         self._loop = uvloop.new_event_loop()
         self._loop.set_exception_handler(_log_failure)
         self._thread = threading.Thread(target=self._loop.run_forever, name="payment", daemon=True)
@@ -124,10 +124,7 @@ class HostListener:
                 self._loop.call_soon_threadsafe(finish, response)
 
         connection.busy = True
-        try:
-            self._threads.submit(work)
-        except RuntimeError:  # the system cannot start another thread
-            connection.abort()
+        self._threads.submit(work)
 
     def _sweep(self) -> None:
         """Close stalled connections, and start or stop listening on the shared ports."""

@@ -144,6 +144,9 @@ class RestDispatcher:
                 self._observer.end(observed)
             return self._error_response(request, failure.error, failure.record)
 
+    def reject(self, request: HttpRequest, error: Overloaded) -> HttpResponse:
+        return self._error_response(request, error)
+
     def flush_audit(self) -> HttpResponse | None:
         """Write the inline requests' audit records in one batch. Return an error response if that fails."""
         try:

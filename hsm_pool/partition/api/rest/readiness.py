@@ -8,6 +8,7 @@ from typing import Final
 import orjson
 
 from hsm_pool.common import firewall
+from hsm_pool.errors import Overloaded
 from hsm_pool.partition.api.http.http_server import Application
 from hsm_pool.partition.api.http.messages import HttpRequest, HttpResponse, error_body
 
@@ -43,6 +44,9 @@ class WithReadiness:
         if request.target == f"{PATH}?wake":
             self._keep_awake()
         return _READY if self._is_ready() else _NOT_READY
+
+    def reject(self, request: HttpRequest, error: Overloaded) -> HttpResponse:
+        return self._application.reject(request, error)
 
     def flush_audit(self) -> HttpResponse | None:
         return self._application.flush_audit()

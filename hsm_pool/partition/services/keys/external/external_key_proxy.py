@@ -21,7 +21,8 @@ from typing import Any, Final, cast
 
 from hsm_pool import limits
 from hsm_pool.common.host_names import Endpoint
-from hsm_pool.errors import ExternalKeyManagerRefused, ExternalKeyManagerUnavailable
+from hsm_pool.common.threads import NO_THREAD, try_start
+from hsm_pool.errors import ExternalKeyManagerRefused, ExternalKeyManagerUnavailable, Overloaded
 from hsm_pool.partition.deadline import Deadline
 
 API_VERSION: Final = "0.1-preview"
@@ -137,7 +138,8 @@ def _addresses(endpoint: Endpoint, until: Deadline) -> list[tuple[str, int]]:
     with _lookup_lock:
         if _lookup is None or _lookup.done.is_set():
             lookup = _Lookup(endpoint)
-            lookup.start()  # first, because a lookup whose thread cannot start would never finish
+            if not try_start(lookup):
+                raise Overloaded(NO_THREAD)
             _lookup = lookup
         lookup = _lookup
     lookup.done.wait(until.remaining())

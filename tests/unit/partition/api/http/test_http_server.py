@@ -7,13 +7,13 @@ import socket
 import ssl
 import threading
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
 from hsm_pool import limits
 from hsm_pool.common.settings import Identity
+from hsm_pool.errors import Overloaded
 from hsm_pool.node.provisioning.pki import Authority
 from hsm_pool.partition.api.http import connection as http_connection
 from hsm_pool.partition.api.http import http_server
@@ -21,6 +21,7 @@ from hsm_pool.partition.api.http.http_server import HttpServer
 from hsm_pool.partition.api.http.messages import HttpRequest, HttpResponse
 from hsm_pool.partition.deadline import WouldBlock, boot_time
 from tests.support.running_pool import until
+from tests.support.thread_limit import no_new_threads
 
 pytestmark = pytest.mark.slow
 
@@ -32,6 +33,7 @@ class Echo:
 
     def __init__(self) -> None:
         self.go = threading.Event()
+        self.waiting = threading.Event()
         self.threads: list[str] = []
         self.instead: HttpResponse | None = None
 
@@ -40,11 +42,15 @@ class Echo:
         if request.target.startswith("/long"):
             if inline:
                 raise WouldBlock
+            self.waiting.set()
             assert self.go.wait(60)
         if request.target == "/broken":
             raise ZeroDivisionError
         self.threads.append(threading.current_thread().name)
         return HttpResponse(200, {}, f"{request.method} {request.target} {len(request.body)}".encode())
+
+    def reject(self, _: HttpRequest, error: Overloaded) -> HttpResponse:
+        return HttpResponse(429, {}, error.reason.encode())
 
     def flush_audit(self) -> HttpResponse | None:
         """Return the error that replaces all inline responses, or None to send them."""
@@ -203,21 +209,18 @@ def test_an_unexpected_failure_ends_its_connection_only(connect: Connect) -> Non
     assert broken.recv(10) == b""
 
 
-def test_failure_to_start_a_thread_closes_only_that_connection(
-    connect: Connect, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Regression: the other requests of the batch, and their connections, waited forever."""
-
-    def submit(*_: object) -> None:
-        raise RuntimeError("can't start new thread")
-
-    monkeypatch.setattr(ThreadPoolExecutor, "submit", submit)
-    waiting, other = connect(), connect()
-    waiting.settimeout(10)
-    waiting.sendall(b"GET /long HTTP/1.1\r\nHost: localhost\r\n\r\n")
-    assert waiting.recv(10) == b""
-    other.sendall(b"GET /b HTTP/1.1\r\nHost: localhost\r\n\r\n")
-    assert read_responses(other, 1) == [(200, b"GET /b 0")]
+def test_a_request_whose_thread_cannot_start_is_rejected_and_never_runs(connect: Connect, echo: Echo) -> None:
+    first, second = connect(), connect()
+    with no_new_threads("rest-call"):
+        first.sendall(b"GET /long HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        assert echo.waiting.wait(60)
+        second.sendall(b"GET /long HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        assert read_responses(second, 1) == [(429, b"OVERLOADED")]
+        echo.go.set()
+        assert read_responses(first, 1) == [(200, b"GET /long 0")]
+        second.sendall(b"GET /b HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        assert read_responses(second, 1) == [(200, b"GET /b 0")]
+    assert echo.threads == ["rest-call", "rest"]
 
 
 def test_upgrade_header_is_ignored(connect: Connect) -> None:
