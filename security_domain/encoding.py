@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import base64
+import binascii
 import contextlib
 import json
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any
 
 from security_domain.errors import InvalidFile, OtherVersion
@@ -13,6 +14,9 @@ from security_domain.versions import other_version
 
 _VALUES_MAX = 100_000
 """Limits how long parsing can hold the GIL. The largest valid document has about 4,000 values."""
+_TO_STANDARD = bytes.maketrans(b"-_", b"+/")
+_NAME_LENGTH_MAX = 40
+"""Maximum number of characters of an unknown field's name that an error message quotes."""
 
 
 def canonical(value: Mapping[str, Any]) -> bytes:
@@ -25,13 +29,28 @@ def encode(data: bytes) -> str:
     return base64.urlsafe_b64encode(data).rstrip(b"=").decode()
 
 
+def decode_lenient(text: object) -> bytes:
+    """Decode base64 that another tool wrote: either alphabet, with optional padding and line breaks.
+
+    Raises:
+        ValueError: The value is anything else. That includes an inner space, which may be a damaged "+".
+    """
+    if not isinstance(text, str):  # callers pass values straight from JSON
+        raise binascii.Error("a base64 value must be a string")
+    bare = text.strip().encode(errors="replace").translate(_TO_STANDARD, b"\r\n").rstrip(b"=")
+    return binascii.a2b_base64(bare + b"=" * (-len(bare) % 4), strict_mode=True)
+
+
 def decode(text: object, length: int | None = None) -> bytes:
-    """Decode unpadded base64url. Raise InvalidFile if it is invalid or does not have ``length`` bytes."""
+    """Decode canonical, unpadded base64url, as tokens and authenticated formats require.
+
+    Raises:
+        InvalidFile: The value is anything else, or does not have ``length`` bytes.
+    """
     if not isinstance(text, str):  # callers pass values straight from JSON
         raise InvalidFile("a field must be a base64url string")
     try:
-        # From Python 3.15, urlsafe_b64decode warns about "+" and "/". The comparison below rejects them.
-        data = base64.b64decode(text.replace("-", "+").replace("_", "/") + "=" * (-len(text) % 4))
+        data = decode_lenient(text)
     except ValueError:
         raise InvalidFile("a field must be valid base64url") from None
     if encode(data) != text or (length is not None and len(data) != length):
@@ -75,6 +94,22 @@ def parse_object(
     return check_object(value, fields)
 
 
+def field_mismatch(value: object, required: Collection[str], optional: Collection[str] = ()) -> str:
+    """Describe a JSON object's first unknown field and its missing fields. Return "" if there are none."""
+    expected = [*required, *optional]
+    if not isinstance(value, dict):
+        return f"expected a JSON object with {', '.join(expected) or 'no fields'}"
+    problems = []
+    unknown = next((name for name in value if name not in expected), None)
+    if unknown is not None:
+        quoted = json.dumps(unknown[:_NAME_LENGTH_MAX])
+        problems.append(f"unknown field {quoted} (allowed: {', '.join(expected) or 'none'})")
+    if missing := [f'"{name}"' for name in required if name not in value]:
+        noun = "field" if len(missing) == 1 else "fields"
+        problems.append(f"missing {noun} {', '.join(missing)}")
+    return "; ".join(problems)
+
+
 def check_object(value: object, fields: Mapping[str, type]) -> dict[str, Any]:
     """Check that a parsed JSON value is an object with exactly these fields and types.
 
@@ -84,7 +119,7 @@ def check_object(value: object, fields: Mapping[str, type]) -> dict[str, Any]:
         InvalidFile: The value is not an object, or a field is missing, unknown or invalid.
     """
     if not isinstance(value, dict) or set(value) != set(fields):
-        raise InvalidFile(f"fields are missing or unknown: expected a JSON object with {', '.join(fields)}")
+        raise InvalidFile(field_mismatch(value, fields))
     for name, kind in fields.items():
         if not isinstance(value[name], kind) or (kind is int and isinstance(value[name], bool)):
             raise InvalidFile(

@@ -6,6 +6,7 @@ import base64
 import re
 from dataclasses import dataclass
 
+from security_domain.encoding import decode_lenient
 from security_domain.errors import UnreadableFile
 
 PRIVATE = "PRIVATE KEY"
@@ -103,11 +104,9 @@ def from_base64(data: bytes) -> bytes:
 
     Padding is optional. Line breaks and surrounding quotes are ignored.
     """
-    bare = "".join(_text(data).split()).strip("\"'").rstrip("=")
+    bare = "".join(_text(data).split()).strip("\"'")
     try:
-        return base64.b64decode(
-            bare.replace("-", "+").replace("_", "/") + "=" * (-len(bare) % 4), validate=True
-        )
+        return decode_lenient(bare)
     except ValueError:
         return b""
 

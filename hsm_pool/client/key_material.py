@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import base64
 import re
 from dataclasses import dataclass
 
 from security_domain import pem
+from security_domain.encoding import decode_lenient
 from security_domain.errors import UnreadableFile
 from security_domain.saved_text import decode
 
@@ -14,7 +14,6 @@ RAW, HEX, BASE64 = "raw", "hex", "base64"
 ENCODINGS = (RAW, HEX, BASE64)
 _OCT_BYTES = frozenset({16, 24, 32})
 _HEX = re.compile(r"(?:0[xX])?((?:[0-9a-fA-F]{2}[:\s]*)+)")
-_BASE64 = re.compile(r"[A-Za-z0-9+/_-]+={0,2}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,10 +81,10 @@ def _read(file: bytes, encoding: str) -> bytes:
     if encoding == HEX:
         match = _HEX.fullmatch(text)
         return bytes.fromhex(re.sub(r"[:\s]", "", match[1])) if match else b""
-    if not _BASE64.fullmatch(text) or len(text.rstrip("=")) % 4 == 1:
+    try:
+        return decode_lenient(text)
+    except ValueError:
         return b""
-    bare = text.rstrip("=").replace("-", "+").replace("_", "/")
-    return base64.b64decode(bare + "=" * (-len(bare) % 4))
 
 
 def _is_json(file: bytes) -> bool:

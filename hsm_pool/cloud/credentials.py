@@ -18,6 +18,7 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from hsm_pool.cloud.documents import Document
 from hsm_pool.common import timestamps
 from hsm_pool.common.json_fields import JsonFields
+from security_domain import pem
 
 PASSWORDS: Final = "passwordCredentials"
 CERTIFICATES: Final = "keyCredentials"
@@ -60,7 +61,7 @@ def certificate(fields: JsonFields, stored: list[Document]) -> Document:
     for name, supported in (("type", "AsymmetricX509Cert"), ("usage", "Verify")):
         fields.choice(name, {supported: supported}, supported)
     try:
-        data = base64.b64decode(text)
+        data = pem.from_base64(text.encode())
         is_pem = b"-----BEGIN" in data
         parsed = x509.load_pem_x509_certificate(data) if is_pem else x509.load_der_x509_certificate(data)
         key, subject = parsed.public_key(), parsed.subject.rfc4514_string()

@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-import binascii
 from collections.abc import Mapping
 from typing import Any, Final, TypeVar
 
 from hsm_pool.errors import InvalidField
+from security_domain.encoding import decode_lenient
 
 T = TypeVar("T")
 
 _STRINGS_MAX: Final = 1000
 """Maximum number of items that ``bounded_strings`` accepts."""
-_TO_STANDARD = bytes.maketrans(b"-_", b"+/")
-"""Translates base64url to standard base64."""
 _TYPES: dict[type, str] = {
     str: "a string",
     int: "an integer",
@@ -76,12 +74,11 @@ class JsonFields:
         return self.find(name, bool)
 
     def base64url(self, name: str) -> bytes:
-        """Decode a base64url field, with or without padding. Return b"" if it is absent."""
-        text = self.string(name).encode().rstrip(b"=")
-        padded = text + b"=" * (-len(text) % 4)
+        """Decode a field in any form of base64. Return b"" if it is absent."""
+        text = self.string(name)
         try:
-            return binascii.a2b_base64(padded.translate(_TO_STANDARD), strict_mode=True)
-        except (binascii.Error, ValueError):
+            return decode_lenient(text)
+        except ValueError:
             raise self._invalid(name, "a base64url-encoded string") from None
 
     def nested(self, name: str) -> JsonFields:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 from collections.abc import Mapping
 from typing import Any
 
@@ -95,9 +94,7 @@ def _rsa_der(given: Mapping[str, str]) -> bytes:
     The primes are tested later, when the key is imported. This function avoids joserfc, because that library
     would test them while holding the GIL.
     """
-    value = {
-        name: int.from_bytes(base64.urlsafe_b64decode(text + "=="), "big") for name, text in given.items()
-    }
+    value = {name: int.from_bytes(encoding.decode(text), "big") for name, text in given.items()}
     private = ("p", "q", "d", "dp", "dq", "qi")
     if value.keys() & set(private) == {"d"}:
         numbers = rsa_keys.from_exponents(value["n"], value["e"], value["d"])
@@ -129,11 +126,8 @@ def _number(name: str, value: object) -> str:
     Standard base64 and padding are accepted as input, because some libraries write them.
     """
     try:
-        if not isinstance(value, str):
-            raise TypeError
-        bare = value.strip().rstrip("=").replace("+", "-").replace("/", "_")
-        data = base64.b64decode(bare + "=" * (-len(bare) % 4), altchars=b"-_", validate=True)
-    except (TypeError, ValueError):
+        data = encoding.decode_lenient(value)
+    except ValueError:
         raise _import_error(f"{name} must be a base64url string") from None
     if len(data.lstrip(b"\0")) > _NUMBER_BYTES_MAX:
         raise _import_error(f"{name} must be at most {_NUMBER_BYTES_MAX} bytes")

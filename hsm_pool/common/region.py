@@ -48,6 +48,6 @@ def read(file: Path) -> Region | None:
                 return Region(**json.loads(stream.read(_FILE_BYTES_MAX)))
         except FileNotFoundError:
             continue
-        except TypeError:
-            raise ValueError(f"{copy} has a missing or unknown field") from None
+        except TypeError as error:  # it names the unknown or missing field
+            raise ValueError(f"{copy} is invalid: {error}") from None
     return None

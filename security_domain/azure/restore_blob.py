@@ -18,7 +18,7 @@ from security_domain.azure import sharing, tokens
 from security_domain.azure.document import Document, open_items, open_share
 from security_domain.azure.items import Item, open_all, parse_all, parse_json, seal_all
 from security_domain.azure.transfer_key import public_key, thumbprint
-from security_domain.encoding import canonical, check_object, decode
+from security_domain.encoding import canonical, check_object, decode_lenient, encode
 from security_domain.errors import InvalidFile, InvalidShare, QuorumMissing, ShareRefused
 from security_domain.officers import parse_officer
 from security_domain.secret import Secret
@@ -115,8 +115,11 @@ def open_restore_blob(
     fields = parse_json(blob, {"EncData": dict, "WrappedKey": dict})
     wrapped = check_object(fields["WrappedKey"], {"enc_key": str, "x5t_256": str})
     sealed = parse_all(fields["EncData"])
-    decode(wrapped["x5t_256"], 32)
-    if not hmac.compare_digest(wrapped["x5t_256"], thumbprint(exchange_certificate_der)):
+    try:
+        recipient = encode(decode_lenient(wrapped["x5t_256"]))
+    except ValueError:
+        raise InvalidFile("x5t_256 must be base64url") from None
+    if not hmac.compare_digest(recipient, thumbprint(exchange_certificate_der)):
         raise InvalidFile("the restore blob was created for another exchange certificate")
     master = tokens.unwrap(private_key, wrapped["enc_key"])
     try:

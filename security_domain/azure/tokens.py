@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from joserfc import jwe
 from joserfc.jwk import OctKey, RSAKey
 
-from security_domain.encoding import decode
+from security_domain.encoding import decode, field_mismatch
 from security_domain.errors import InvalidFile
 from security_domain.secret import Secret
 from security_domain.wrapping import Registry
@@ -105,8 +105,8 @@ def check_form(token: str, algorithm: str, characters_max: int) -> dict[str, Any
     # Suppressed, not chained: the parser's error would carry the text.
     with contextlib.suppress(ValueError, RecursionError):
         header = json.loads(decode(encoded).decode("ascii"))
-    if not isinstance(header, dict) or set(header) != {"alg", "enc", "kid"}:
-        raise InvalidFile("a JWE header must have exactly the fields alg, enc and kid")
+    if mismatch := field_mismatch(header, ("alg", "enc", "kid")):
+        raise InvalidFile(f"invalid JWE header: {mismatch}")
     if header["alg"] != algorithm or header["enc"] != _ENCRYPTION or not isinstance(header["kid"], str):
         raise InvalidFile(
             f"in the JWE header, 'alg' must be {algorithm}, 'enc' must be {_ENCRYPTION}, "

@@ -21,7 +21,7 @@ from cryptography.x509.oid import NameOID
 
 from security_domain import key_loading
 from security_domain.azure.items import parse_json
-from security_domain.encoding import canonical, encode
+from security_domain.encoding import canonical, decode_lenient, encode
 from security_domain.errors import InvalidFile
 from security_domain.officers import RSA_BITS_GENERATED, RSA_BITS_MAX, RSA_BITS_MIN
 
@@ -130,7 +130,7 @@ def parse_transfer_key(text: str) -> bytes:
         raise InvalidFile("the 'x5c' field of a transfer key must contain exactly one certificate")
     certificate_der = b""
     with contextlib.suppress(ValueError):
-        certificate_der = base64.b64decode(fields["x5c"][0], validate=True)
+        certificate_der = decode_lenient(fields["x5c"][0])
     expected = _jwk(certificate_der)
     if any(fields[name] != expected[name] for name in ("e", "kty", "n", "x5t", "x5t#S256")):
         raise InvalidFile("the fields of the transfer key do not match its certificate")

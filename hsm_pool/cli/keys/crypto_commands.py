@@ -28,6 +28,7 @@ from hsm_pool.common.key_kinds import KeyOperation
 from hsm_pool.limits import PAYLOAD_BYTES_MAX
 from hsm_pool.partition.crypto.loaded_keys import MLDSAPublicKey
 from mhsm.crypto.v1 import crypto_pb2
+from security_domain.encoding import decode_lenient
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 
@@ -218,9 +219,9 @@ def decrypt(file: Path, output: Path, common: CommonOptions) -> None:
     with fail_on_parse_error(file, "was not written by mhsm crypto encrypt", ""):
         content = read_value(file, 4 * PAYLOAD_BYTES_MAX)
         sealed = crypto_pb2.Ciphertext(
-            ciphertext=base64.b64decode(content["ciphertext"]),
-            initialization_vector=base64.b64decode(content["initialization_vector"]),
-            authentication_tag=base64.b64decode(content["authentication_tag"]),
+            ciphertext=decode_lenient(content["ciphertext"]),
+            initialization_vector=decode_lenient(content["initialization_vector"]),
+            authentication_tag=decode_lenient(content["authentication_tag"]),
         )
         name, algorithm = str(content["key"]), str(content["algorithm"])
     with common.connect() as pool:

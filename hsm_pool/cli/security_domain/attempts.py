@@ -33,6 +33,7 @@ from mhsm.security_domain.v1 import security_domain_pb2
 from security_domain import container, officers, submission
 from security_domain.azure import transfer_key
 from security_domain.azure.document import Document
+from security_domain.encoding import decode_lenient
 from security_domain.errors import InvalidOfficers
 from security_domain.fingerprints import words
 
@@ -119,13 +120,13 @@ def read_attempt(path: Path) -> Attempt:
             partition,
             str(content["pool_id"]),
             int(content["generation"]),
-            base64.b64decode(content["attempt_id"], validate=True),
-            base64.b64decode(content["exchange_public_key"], validate=True),
+            decode_lenient(content["attempt_id"]),
+            decode_lenient(content["exchange_public_key"]),
             str(content["purpose"]),
             tuple(str(thumbprint) for thumbprint in content["new_officers"]),
             int(content["new_required"]),
             evidence_files.decode(content["evidence"]),
-            base64.b64decode(content["exchange_certificate"], validate=True),
+            decode_lenient(content["exchange_certificate"]),
         )
 
 

@@ -54,6 +54,7 @@ from hsm_pool.tools.ceremony_runner.plan import (
 from hsm_pool.tools.ceremony_runner.runner import Runner
 from hsm_pool.tools.ceremony_runner.transcript import COMPLETED, FAILED, IdentityRefused, Journal
 from hsm_pool.tools.ceremony_runner.verification import TranscriptRefused
+from security_domain.encoding import field_mismatch
 from security_domain.errors import UnreadableFile
 from security_domain.saved_json import canonicalize
 
@@ -414,14 +415,11 @@ def _read_answers(path: Path, plan: Plan) -> dict[str, Any]:
     """
     with fail_on_parse_error(path, "holds no answers", "mhsm ceremony run --help", exit_codes.USAGE):
         content = read_value(path, ANSWERS_BYTES_MAX)
-    if not isinstance(content, dict) or not content.keys() <= {"parameters", "confirm"}:
-        fail(f"{path} must be an object with only the fields parameters and confirm", "", exit_codes.USAGE)
+    if mismatch := field_mismatch(content, [], ["parameters", "confirm"]):
+        fail(f"{path}: {mismatch}", "", exit_codes.USAGE)
     parameters, confirm = content.get("parameters", {}), content.get("confirm", [])
-    names = {parameter.name for parameter in plan.parameters}
-    if not isinstance(parameters, dict) or not parameters.keys() <= names:
-        fail(
-            f"{path}: parameters must be an object with names of the plan's parameters", "", exit_codes.USAGE
-        )
+    if mismatch := field_mismatch(parameters, [], [parameter.name for parameter in plan.parameters]):
+        fail(f"{path}: parameters: {mismatch}", "", exit_codes.USAGE)
     if not all(isinstance(value, str | int) and not isinstance(value, bool) for value in parameters.values()):
         fail(f"{path}: each parameter must be a string or an integer", "", exit_codes.USAGE)
     if not isinstance(confirm, list) or not all(answer in (CONTINUE, ABORT) for answer in confirm):

@@ -25,6 +25,7 @@ from hsm_pool.partition.attestation.verifier import Expected, TrustAnchors, Veri
 from hsm_pool.partition.firmware.slots import Slots
 from mhsm.evidence.v1 import evidence_pb2
 from security_domain import certificates
+from security_domain.encoding import decode_lenient
 from security_domain.fingerprints import words
 
 _ROOT_NAME = re.compile(r"CN=pool ([0-9a-f]{8}) ")
@@ -173,8 +174,8 @@ def encode(evidence: evidence_pb2.Evidence) -> dict[str, str]:
 def decode(content: Any) -> evidence_pb2.Evidence:
     """Invert :func:`encode`. Raise ValueError, KeyError or TypeError for a missing or malformed token."""
     return evidence_pb2.Evidence(
-        platform_token=base64.b64decode(content["platform_token"], validate=True),
-        owner_token=base64.b64decode(content["owner_token"], validate=True),
+        platform_token=decode_lenient(content["platform_token"]),
+        owner_token=decode_lenient(content["owner_token"]),
     )
 
 

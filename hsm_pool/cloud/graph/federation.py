@@ -23,6 +23,7 @@ from hsm_pool.cloud.messages import ApiError, Request, Response
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.placeholder_text import contains_placeholder
 from hsm_pool.errors import InvalidField
+from security_domain.encoding import encode
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{2,119}")
 _VALUE_LENGTH_MAX: Final = 600
@@ -131,7 +132,7 @@ def public_keys(key_set: JsonFields) -> list[Document]:
         verifies = fields.string("use") in {"", "sig"} and (operations is None or "verify" in operations)
         if fields.string("kty") != "RSA" or fields.string("alg") not in {"", "RS256"} or not verifies:
             continue
-        key = {name: fields.string(name) for name in ("kty", "n", "e")}
+        key = {"kty": "RSA"} | {name: encode(fields.base64url(name)) for name in ("n", "e")}
         try:
             is_valid = RSA_BITS_MIN <= int.from_bytes(fields.base64url("n")).bit_length() <= _RSA_BITS_MAX
             is_valid = is_valid and bool(RSAKey.import_key({**key}))

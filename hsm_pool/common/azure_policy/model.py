@@ -11,6 +11,8 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any
 
+from security_domain.encoding import field_mismatch
+
 DEFINITIONS_PATH = "/providers/Microsoft.Authorization/policyDefinitions"
 FACTS_PATH = "/_mhsm/policyFacts"
 """``GET FACTS_PATH/keys`` lists each key's ``name`` and ``facts``, with the pool's ``now_ms``.
@@ -255,9 +257,8 @@ class AssignedRule:
                     raise ValueError(f"policy definition {name!r} is not supported")
                 if not rest:
                     return definitions[name].assign(id_, values, enforced=enforced)
-        raise ValueError(
-            "a policy rule must have exactly the fields assignment_id, definition, parameters and enforced"
-        )
+        mismatch = field_mismatch(document, ["assignment_id", "definition", "parameters", "enforced"])
+        raise ValueError(f"invalid policy rule: {mismatch or 'a field has the wrong type'}")
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,6 +20,7 @@ from hsm_pool.common.azure_policy.model import AssignedRule, Effect, Target
 from hsm_pool.common.azure_policy.object_rules import OBJECT_DEFINITIONS
 from hsm_pool.common.azure_policy.resource_rules import RESOURCE_DEFINITIONS
 from hsm_pool.common.resource_ids import SUBSCRIPTION_KEY, contains
+from security_domain.encoding import field_mismatch
 
 _DEFINITIONS: Final = {**OBJECT_DEFINITIONS, **RESOURCE_DEFINITIONS}
 PATH: Final = "/_mhsm/azurePolicy"
@@ -136,4 +137,5 @@ def _from_json(document: object) -> ScopedRules:
             if not unknown and all(isinstance(key, str) for key in excluded):
                 parsed = tuple(AssignedRule.from_json(rule, _DEFINITIONS) for rule in rules)
                 return ScopedRules(scope, tuple(excluded), parsed)
-    raise ValueError("an assignment must have exactly the fields scope, not_scopes and rules")
+    mismatch = field_mismatch(document, ["scope", "not_scopes", "rules"])
+    raise ValueError(f"invalid assignment: {mismatch or 'a field has the wrong type'}")

@@ -24,13 +24,12 @@ from hsm_pool.partition.attestation.evidence import Attester
 from hsm_pool.partition.attestation.key_claims import KeyClaims, Part
 from hsm_pool.partition.attestation.verifier import TrustAnchors, open_token
 from hsm_pool.partition.core.model import ObjectVersion
-from security_domain.encoding import decode, encode
-from security_domain.errors import InvalidFile
+from security_domain.encoding import decode_lenient, encode, field_mismatch
 
 VERSION: Final = "MHSM-SIMULATOR-1"
 """Identifies the blob format, which is specific to this simulator."""
 
-_FIELDS = {"certificatePemFile", "privateKeyAttestation", "version"}
+_FIELDS = ("certificatePemFile", "privateKeyAttestation", "version")
 _PUBLIC = "publicKeyAttestation"
 
 
@@ -66,21 +65,18 @@ class KeyAttestation:
         Raises:
             ValueError: A field is missing, unknown or malformed.
         """
-        if not isinstance(content, dict) or set(content) - {_PUBLIC} != _FIELDS:
-            raise ValueError(
-                "an attestation must have the fields certificatePemFile, privateKeyAttestation and "
-                "version, and may also have publicKeyAttestation"
-            )
+        if mismatch := field_mismatch(content, _FIELDS, [_PUBLIC]):
+            raise ValueError(f"invalid attestation: {mismatch}")
         if not all(isinstance(value, str) for value in content.values()):
             raise ValueError("every field of an attestation must be a string")
         try:
             return KeyAttestation(
-                decode(content["certificatePemFile"]),
-                decode(content["privateKeyAttestation"]),
-                decode(content.get(_PUBLIC, "")),
+                decode_lenient(content["certificatePemFile"]),
+                decode_lenient(content["privateKeyAttestation"]),
+                decode_lenient(content.get(_PUBLIC, "")),
                 content["version"],
             )
-        except InvalidFile:
+        except ValueError:
             raise ValueError("the certificates and blobs of an attestation must be base64url") from None
 
 

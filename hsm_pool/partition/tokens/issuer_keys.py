@@ -20,8 +20,7 @@ from hsm_pool import limits
 from hsm_pool.common import issuer_server
 from hsm_pool.errors import PartitionStarting, Unauthenticated
 from hsm_pool.partition.deadline import boot_time
-from security_domain.encoding import decode
-from security_domain.errors import InvalidFile
+from security_domain.encoding import decode, decode_lenient, encode
 
 IssuerKey = RSAKey | ECKey
 _RSA_BITS_MIN = 2048
@@ -121,10 +120,10 @@ def parse_key_set(content: bytes) -> dict[str, IssuerKey]:
 def _key(entry: dict[str, Any]) -> IssuerKey | None:
     if entry.get("use", "sig") != "sig":
         return None
-    public: dict[str, Any] = {
-        name: entry[name] for name in ("kty", "n", "e", "crv", "x", "y") if name in entry
-    }
+    public: dict[str, Any] = {name: entry[name] for name in ("kty", "crv") if name in entry}
+    numbers = ("n", "e") if entry.get("kty") == "RSA" else ("x", "y")
     try:
+        public |= {name: encode(decode_lenient(entry[name])) for name in numbers}
         if public.get("kty") == "RSA":
             # Check the size first, because the library only warns about a short key.
             if len(decode(public["n"])) * 8 < _RSA_BITS_MIN:
@@ -132,6 +131,6 @@ def _key(entry: dict[str, Any]) -> IssuerKey | None:
             return RSAKey.import_key(public)
         if (public.get("kty"), public.get("crv")) == ("EC", "P-256"):
             return ECKey.import_key(public)
-    except (JoseError, InvalidFile, ValueError, TypeError, KeyError):
+    except (JoseError, ValueError, TypeError, KeyError):
         return None
     return None

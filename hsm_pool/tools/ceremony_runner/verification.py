@@ -32,7 +32,7 @@ from hsm_pool.tools.ceremony_runner.transcript import (
     uri_of,
 )
 from security_domain import certificates
-from security_domain.encoding import canonical, decode, parse_object
+from security_domain.encoding import canonical, decode, field_mismatch, parse_object
 from security_domain.errors import OtherVersion, SecurityDomainError, UnreadableFile
 from security_domain.fingerprints import words_of_digest
 from security_domain.saved_json import canonicalize
@@ -370,7 +370,7 @@ def _fields(value: object, fields: Mapping[str, type], where: str) -> dict[str, 
     check for security domain files does not allow.
     """
     if not isinstance(value, dict) or set(value) != set(fields):
-        raise TranscriptRefused(f"{where}: fields are missing or unknown")
+        raise TranscriptRefused(f"{where}: {field_mismatch(value, fields)}")
     for name, kind in fields.items():
         if not isinstance(value[name], kind) or (kind is int and isinstance(value[name], bool)):
             raise TranscriptRefused(f"{where}: {name} has the wrong type")

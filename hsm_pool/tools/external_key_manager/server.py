@@ -23,8 +23,7 @@ from cryptography.hazmat.primitives.asymmetric import padding, rsa
 from hsm_pool.common.connections import BoundedServer
 from hsm_pool.common.http_requests import RequestHandler
 from hsm_pool.node.provisioning.pki import Authority
-from security_domain.encoding import decode, encode
-from security_domain.errors import InvalidFile
+from security_domain.encoding import decode_lenient, encode
 
 Key = rsa.RSAPrivateKey | bytes
 """An RSA private key, or an AES key as bytes."""
@@ -123,8 +122,8 @@ class ExternalKeyManager:
             raise Refused(HTTPStatus.NOT_FOUND, "NotFound")
         try:
             operate = _operation(key, str(request_body.get("alg")), wraps=action == "wrapkey")
-            return {"value": encode(operate(decode(str(request_body.get("value")))))}
-        except (ValueError, InvalidFile, keywrap.InvalidUnwrap):
+            return {"value": encode(operate(decode_lenient(request_body.get("value"))))}
+        except (ValueError, keywrap.InvalidUnwrap):
             raise Refused(HTTPStatus.BAD_REQUEST, "BadRequest") from None
 
     def _handler(self) -> type[http.server.BaseHTTPRequestHandler]:

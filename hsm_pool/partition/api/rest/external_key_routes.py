@@ -6,7 +6,6 @@ Source: Azure Key Vault REST API, EkmConnection, EkmProxyClientCertificateInfo, 
 from __future__ import annotations
 
 import base64
-import binascii
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -17,6 +16,7 @@ from hsm_pool.partition.api.rest.call import Response, RestCall, Route
 from hsm_pool.partition.core.model import ExternalKeyManagerRecord
 from hsm_pool.partition.services.keys.external.external_keys import Connection
 from hsm_pool.partition.services.registry import Services
+from security_domain.encoding import decode_lenient
 
 _SERVICE: Final = "/mhsm.external_keys.v1.ExternalKeyManagerService/"
 _PUBLIC: Final = "Public"
@@ -102,7 +102,7 @@ def _base64(data: bytes) -> str:
 
 def _decode_certificate(text: str) -> bytes:
     try:
-        return binascii.a2b_base64(text.encode("ascii"), strict_mode=True)
+        return decode_lenient(text)
     except ValueError:
         raise InvalidField(
             "each item of server_ca_certificates must be a base64-encoded DER certificate",

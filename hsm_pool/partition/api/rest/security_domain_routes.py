@@ -6,7 +6,6 @@ Source: Azure Key Vault REST API, security domain (7.2 and later). The pollers i
 
 from __future__ import annotations
 
-import base64
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -15,6 +14,7 @@ from hsm_pool.errors import CeremonyState, InvalidField
 from hsm_pool.partition.api.rest import restrictions
 from hsm_pool.partition.api.rest.call import POLL_SOON, Response, RestCall, Route
 from hsm_pool.partition.services.admin.security_domain import SecurityDomain
+from security_domain.encoding import decode_lenient
 from security_domain.officers import CERTIFICATE_BYTES_MAX, OFFICERS_MAX
 
 _SERVICE: Final = "/mhsm.security_domain.v1.SecurityDomainService/"
@@ -148,7 +148,7 @@ def _certificate(entry: Any) -> bytes:
     try:
         if not isinstance(text, str) or len(text) > 2 * CERTIFICATE_BYTES_MAX:
             raise ValueError
-        der = base64.b64decode(text, validate=True)
+        der = decode_lenient(text)
     except ValueError:
         raise InvalidField(
             "each JWK in certificates must have a base64-encoded DER certificate in x5c", field="certificates"

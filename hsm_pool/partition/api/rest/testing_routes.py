@@ -16,6 +16,7 @@ from hsm_pool.partition.core.model import ConnectionReset, Fault
 from hsm_pool.partition.services.registry import Services
 from hsm_pool.partition.services.testing.clock import ClockReading
 from hsm_pool.partition.services.testing.reset import SeededNames
+from security_domain.encoding import field_mismatch
 
 _SERVICE: Final = "/mhsm.testing.v1.TestingService/"
 _LATEST_RESET: Final = "/mhsm.resources.v1.ResourceManager/GetLatestReset"
@@ -135,8 +136,8 @@ def _fields(request: RestCall, *known: str) -> JsonFields:
     If a misspelled field were ignored, the caller's test would silently check something other than intended.
     """
     body = request.body()
-    if not body.keys() <= set(known):
-        raise InvalidField(f"the request body may only have the fields {', '.join(known)}", field="")
+    if mismatch := field_mismatch(body, [], known):
+        raise InvalidField(f"request body: {mismatch}", field="")
     return JsonFields(body)
 
 

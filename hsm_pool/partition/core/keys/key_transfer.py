@@ -10,7 +10,6 @@ The key exchange key is an RSA key of the pool whose only operation is import.
 
 from __future__ import annotations
 
-import base64
 import json
 import re
 from collections.abc import Collection
@@ -20,6 +19,7 @@ from typing import Any
 from hsm_pool import limits
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.core.model import KeyOperation
+from security_domain.encoding import decode_lenient
 
 _SCHEMA_VERSIONS = ("1.0", "1.0.0")
 """The accepted values of ``schema_version``.
@@ -32,7 +32,6 @@ _ENCRYPTION = "CKM_RSA_AES_KEY_WRAP"
 _KEY_NAME = re.compile(
     rf"(?:https://[^/]{{1,255}}/|vaults/[^/]{{1,24}}/)?keys/([0-9a-zA-Z-]{{1,{limits.KEY_ID_LENGTH_MAX}}})/(?:versions/)?([0-9a-fA-F]{{32}})"
 )
-_BASE64URL = re.compile(r"[A-Za-z0-9_-]+")
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +54,7 @@ def parse(document: bytes) -> KeyTransferBlob:
         InvalidField: The blob is malformed. The message names the invalid part.
     """
     try:
-        value = json.loads(document.decode())
+        value = json.loads(document.decode("utf-8-sig"))  # .NET tools write a byte order mark
     except (ValueError, RecursionError):
         raise _invalid("must be valid JSON") from None
     if not isinstance(value, dict) or not isinstance(value.get("header"), dict):
@@ -68,10 +67,12 @@ def parse(document: bytes) -> KeyTransferBlob:
     named = _KEY_NAME.fullmatch(header["kid"]) if isinstance(header.get("kid"), str) else None
     if named is None:
         raise _invalid('in the header, "kid" must identify a key version')
-    text = value.get("ciphertext")
-    if not isinstance(text, str) or not _BASE64URL.fullmatch(text) or len(text) % 4 == 1:
-        raise _invalid("ciphertext must be base64url without padding")
-    ciphertext = base64.urlsafe_b64decode(text + "=" * (-len(text) % 4))
+    try:
+        ciphertext = decode_lenient(value.get("ciphertext"))
+    except ValueError:
+        raise _invalid("ciphertext must be a base64url or base64 string") from None
+    if not ciphertext:
+        raise _invalid("ciphertext must not be empty")
     return KeyTransferBlob(named[1], named[2].lower(), ciphertext)
 
 

@@ -15,12 +15,13 @@ grammar for the policy that decides which partitions may join it. That policy ma
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
 from hsm_pool import limits
 from hsm_pool.errors import InvalidField
+from security_domain.encoding import field_mismatch
 
 VERSION: Final = "1.0.0"
 EQUALS: Final = "equals"
@@ -171,19 +172,23 @@ class _Parser:
         prefix = f"{self._label}, {where}" if where else self._label
         return InvalidField(f"{prefix}: {text}", field="release_policy")
 
+    def _check_fields(
+        self, value: Any, where: str, required: Sequence[str], one_of: Sequence[str] = ()
+    ) -> None:
+        if mismatch := field_mismatch(value, required, one_of):
+            raise self.invalid(mismatch, where)
+        if one_of and len(value) != len(required) + 1:
+            raise self.invalid(f"must have exactly one of these fields: {', '.join(one_of)}", where)
+
     def policy(self, value: Any) -> ReleasePolicy:
-        if not isinstance(value, dict) or set(value) != {"version", "anyOf"}:
-            raise self.invalid('must be an object with exactly the fields "version" and "anyOf"', "")
+        self._check_fields(value, "", ["version", "anyOf"])
         if value["version"] != VERSION:
             raise self.invalid(f'must be "{VERSION}"', "version")
         entries = self._list(value["anyOf"], "anyOf")
         return ReleasePolicy(tuple(self._authority(entry, f"anyOf[{i}]") for i, entry in enumerate(entries)))
 
     def _authority(self, value: Any, where: str) -> Authority:
-        if not isinstance(value, dict) or set(value) not in ({"authority", "allOf"}, {"authority", "anyOf"}):
-            raise self.invalid(
-                'must be an object with an "authority" field and exactly one of "allOf" and "anyOf"', where
-            )
+        self._check_fields(value, where, ["authority"], ["allOf", "anyOf"])
         name = self._text(value["authority"], f"{where}.authority")
         return Authority(name, self._group({k: v for k, v in value.items() if k != "authority"}, where, 1))
 
@@ -201,14 +206,11 @@ class _Parser:
     def _condition(self, value: Any, where: str, depth: int) -> Condition:
         if not isinstance(value, dict):
             raise self.invalid("must be an object", where)
-        if set(value) in ({"allOf"}, {"anyOf"}):
+        if "claim" not in value and ("allOf" in value or "anyOf" in value):
+            self._check_fields(value, where, [], ["allOf", "anyOf"])
             return self._group(value, where, depth)
-        operator = next(iter(set(value) - {"claim"}), "")
-        if set(value) != {"claim", operator} or operator not in self._operators:
-            raise self.invalid(
-                f'must have a "claim" field and one of these operators: {", ".join(sorted(self._operators))}',
-                where,
-            )
+        self._check_fields(value, where, ["claim"], sorted(self._operators))
+        (operator,) = set(value) - {"claim"}
         wanted = value[operator]
         if not isinstance(wanted, str | int | float | bool):
             raise self.invalid("must be a string, a number, true or false", f"{where}.{operator}")

@@ -16,6 +16,7 @@ from typing import Any, BinaryIO, Final
 from hsm_pool.common.atomic_write import fsync_path
 from hsm_pool.tools.chaos.checkers.linearizability import Operation
 from hsm_pool.tools.chaos.checkers.models import SPECIFICATIONS
+from security_domain.encoding import field_mismatch
 
 __all__ = ["History", "InvalidHistory", "RecordedHistory", "load", "read"]
 
@@ -215,8 +216,8 @@ def _object(line: bytes, number: int, bytes_max: int) -> dict[str, Any]:
 
 
 def _operation(fields: dict[str, Any], model: str) -> Operation:
-    if fields.keys() != _FIELD_TYPES.keys():
-        raise ValueError(f"the fields must be {', '.join(_FIELD_TYPES)}")
+    if mismatch := field_mismatch(fields, _FIELD_TYPES):
+        raise ValueError(mismatch)
     for name, types in _FIELD_TYPES.items():
         if not isinstance(fields[name], types):
             raise ValueError(f"{name} has the wrong type")

@@ -65,8 +65,7 @@ from hsm_pool.partition.services.pipeline import mutations
 from hsm_pool.partition.services.pipeline.call import Call
 from hsm_pool.partition.services.pipeline.mutations import Request
 from security_domain import key_loading
-from security_domain.encoding import decode, encode
-from security_domain.errors import InvalidFile
+from security_domain.encoding import decode_lenient, encode
 
 A = TypeVar("A")
 
@@ -472,12 +471,9 @@ def _rsa_public_key(response: Mapping[str, Any], size_bits: int) -> bytes:
 
 
 def _decode_field(response: Mapping[str, Any], name: str) -> bytes:
-    text = response.get(name)
     try:
-        if not isinstance(text, str):
-            raise _invalid_response()
-        return decode(text.rstrip("="))
-    except InvalidFile:
+        return decode_lenient(response.get(name))
+    except ValueError:
         raise _invalid_response() from None
 
 
