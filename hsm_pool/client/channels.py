@@ -16,16 +16,14 @@ from hsm_pool import limits
 from hsm_pool.client import real_clock
 from hsm_pool.client.connection import ClientIdentity, Connection, NoClient, NotAClientDirectory
 from hsm_pool.client.errors import PoolUnreachable
+from hsm_pool.common import keepalive
 from hsm_pool.common.inner_channels import DIRECT
 
 T = TypeVar("T")
 
 OPTIONS = (
     ("grpc.enable_retries", 0),
-    ("grpc.keepalive_time_ms", 2_000),
-    ("grpc.keepalive_timeout_ms", 1_000),
-    ("grpc.keepalive_permit_without_calls", 1),
-    ("grpc.http2.max_pings_without_data", 0),
+    *keepalive.CLIENT,
     ("grpc.initial_reconnect_backoff_ms", 50),
     # This also limits the TLS handshake, so it must be long enough for a busy machine.
     ("grpc.min_reconnect_backoff_ms", 1_000),

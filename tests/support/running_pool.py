@@ -48,6 +48,7 @@ CHANNEL_OPTIONS = tuple(
         **dict(OPTIONS),
         "grpc.min_reconnect_backoff_ms": 60_000,
         "grpc.keepalive_timeout_ms": 60_000,
+        "grpc.http2.ping_timeout_ms": 60_000,
     }.items()
 )
 """The options of the product's clients, with longer timeouts for handshakes and pings."""

@@ -10,12 +10,19 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from hsm_pool import limits
+from hsm_pool.common import keepalive
 from hsm_pool.common.settings import is_address
 
 _AUTHORITY: Final = "localhost"
 """Every partition's certificate is valid for this name, also in a pool on three machines."""
 _KEEPALIVE_TIME_MS: Final = 3_000
 _KEEPALIVE_TIMEOUT_MS: Final = 2_000
+_KEEPALIVE: Final = keepalive.options(
+    interval_ms=_KEEPALIVE_TIME_MS,
+    timeout_ms=_KEEPALIVE_TIMEOUT_MS,
+    tcp_timeout_ms=_KEEPALIVE_TIMEOUT_MS,
+    while_idle=True,
+)
 _RECONNECT_BACKOFF_MAX_MS: Final = 1_000
 """The maximum delay between reconnection attempts. It is short because, during a rolling update, a client
 must reconnect to a restarted partition before the next one is taken out of service.
@@ -77,11 +84,7 @@ def grpc_settings(partitions: Sequence[Mapping[str, Any]], name: str = "") -> di
     options = {
         "grpc.default_authority": authority,
         "grpc.ssl_target_name_override": authority,
-        "grpc.keepalive_time_ms": _KEEPALIVE_TIME_MS,
-        "grpc.keepalive_timeout_ms": _KEEPALIVE_TIMEOUT_MS,
-        "grpc.keepalive_permit_without_calls": 1,
-        "grpc.http2.ping_timeout_ms": _KEEPALIVE_TIMEOUT_MS,
-        "grpc.http2.max_pings_without_data": 0,
+        **dict(_KEEPALIVE),
         "grpc.max_reconnect_backoff_ms": _RECONNECT_BACKOFF_MAX_MS,
         # A request that does not fit into this buffer is never retried.
         "grpc.per_rpc_retry_buffer_size": limits.MESSAGE_BYTES_MAX,

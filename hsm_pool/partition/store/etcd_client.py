@@ -15,7 +15,7 @@ from dataclasses import dataclass
 import grpc
 
 from hsm_pool import limits
-from hsm_pool.common import inner_channels
+from hsm_pool.common import inner_channels, keepalive
 from hsm_pool.common.member_health import MemberHealth
 from hsm_pool.common.settings import StoreSettings
 from mhsm.etcd.v3 import rpc_pb2, rpc_pb2_grpc
@@ -52,11 +52,7 @@ _DELETE = rpc_pb2.Event.DELETE
 
 CHANNEL_OPTIONS = (
     ("grpc.enable_retries", 0),
-    # etcd closes connections that ping more often than every 5 s, or while no call is active. Call deadlines
-    # and watch stall detection notice a stuck member sooner.
-    ("grpc.keepalive_time_ms", 10_000),
-    ("grpc.keepalive_timeout_ms", 1_000),
-    ("grpc.http2.max_pings_without_data", 0),
+    *keepalive.ETCD,  # call deadlines and watch stall detection notice a stuck member sooner
     # This also bounds how long a TLS handshake may take: not too short for a busy machine.
     ("grpc.min_reconnect_backoff_ms", 1_000),
     ("grpc.initial_reconnect_backoff_ms", 50),

@@ -37,7 +37,6 @@ POOL_ID = "0" * 32
 _RELEASE_SECONDS = 120.0
 _OPTIONS = (
     # Permit the client's keepalive pings, as a partition does.
-    ("grpc.http2.min_recv_ping_interval_without_data_ms", 1_000),
     ("grpc.http2.max_ping_strikes", 0),
     ("grpc.keepalive_permit_without_calls", 1),
 )

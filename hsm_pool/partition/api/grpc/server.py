@@ -19,6 +19,7 @@ from google.protobuf.descriptor import ServiceDescriptor
 from grpc_health.v1 import health_pb2_grpc
 
 from hsm_pool import limits
+from hsm_pool.common import keepalive
 from hsm_pool.common.settings import Identity, PartitionSettings, listened_on
 from hsm_pool.common.threads import WorkerPool
 from hsm_pool.partition.api.connection_budget import connection_budget
@@ -93,15 +94,17 @@ _OPTIONS = (
     ("grpc.server_handshake_timeout_ms", 30_000),
     ("grpc.max_concurrent_streams", 128),
     ("grpc.max_metadata_size", 16 * 1024),
-    ("grpc.http2.min_recv_ping_interval_without_data_ms", 1_000),
-    ("grpc.http2.max_ping_strikes", 0),
-    ("grpc.keepalive_permit_without_calls", 1),
-    # Detect a vanished client in a minute or two. By default it would keep its streams for two hours.
-    ("grpc.keepalive_time_ms", 60_000),
-    ("grpc.http2.max_pings_without_data", 0),
+    ("grpc.http2.max_ping_strikes", 0),  # clients may ping at any rate
+    *keepalive.SERVER,
 )
-_CLIENT_OPTIONS = (
-    *(option for option in _OPTIONS if option[0] != "grpc.max_metadata_size"),
+
+
+def _options_with(*overrides: tuple[str, int]) -> tuple[tuple[str, int], ...]:
+    """Replace options instead of appending them, because gRPC uses the first value of a repeated name."""
+    return tuple(dict((*_OPTIONS, *overrides)).items())
+
+
+_CLIENT_OPTIONS = _options_with(
     ("grpc.max_metadata_size", limits.REST_HEADER_BYTES_MAX),  # room for the largest bearer token
     # By default gRPC counts a finished stream against max_concurrent_streams until Python has freed its
     # call. A client that obeys the limit and reuses the slot at once then gets REFUSED_STREAM. Open streams
@@ -113,9 +116,8 @@ _CLIENT_OPTIONS = (
     # By default it also cancels them after 30 s, which a burst can take on a busy machine.
     ("grpc.server_max_unrequested_time_in_server", limits.CLIENT_CALL_PENDING_SECONDS_MAX),
 )
-# If an option is repeated, the last value wins. EnclaveGuard enforces a smaller message size than this.
-_FABRIC_OPTIONS = (
-    *_OPTIONS,
+# EnclaveGuard enforces a smaller message size than this.
+_FABRIC_OPTIONS = _options_with(
     ("grpc.max_receive_message_length", 4096),
     ("grpc.max_metadata_size", 4096),
     ("grpc.absolute_max_metadata_size", 4096),

@@ -36,6 +36,7 @@ def client(store: StoreSettings, monkeypatch: pytest.MonkeyPatch) -> Iterator[Et
         "grpc.max_receive_message_length": REPLY_BYTES_MAX,
         "grpc.min_reconnect_backoff_ms": 60_000,  # the timeout of the TLS handshake
         "grpc.keepalive_timeout_ms": 60_000,
+        "grpc.http2.ping_timeout_ms": 60_000,
     }
     monkeypatch.setattr(etcd_client, "CHANNEL_OPTIONS", tuple(options.items()))
     with contextlib.closing(EtcdClient(store)) as client:

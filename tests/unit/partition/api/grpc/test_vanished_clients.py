@@ -61,7 +61,7 @@ def test_a_stream_ends_when_its_client_has_vanished() -> None:
         for name, value in grpc_server._OPTIONS
     ]
     # The timeout also applies before the cut, so it must outlast a stall of the forwarding thread.
-    options = [*sooner, ("grpc.http2.ping_timeout_ms", 4_000)]
+    options = list((dict(sooner) | {"grpc.http2.ping_timeout_ms": 4_000}).items())
     server = grpc.server(ThreadPoolExecutor(1), handlers=[handlers], options=options)
     cable = Cable(server.add_insecure_port("127.0.0.1:0"))
     server.start()
