@@ -26,6 +26,8 @@ from hsm_pool.node.files import table
 _PEER_SECONDS = 1.0
 _RESPONSE_BYTES_MAX = 1024
 _CHOOSE = "mhsm up --etcd PATH"
+_UPGRADABLE_FROM = {(3, 6): (3, 5, 32), (3, 7): (3, 6, 11)}
+"""The oldest release from which etcd's upgrade guides allow a rolling upgrade to each minor version."""
 
 
 class _Change(NamedTuple):
@@ -160,6 +162,13 @@ def _check_other_machines(member: StoreMemberSettings, version: Version) -> list
         would_crash = version[:2] == (3, 4) and server[:2] >= V3_REQUESTS_SINCE
         if would_crash or (cluster and version[:2] < cluster[:2]):
             _reject(problem, server[:2])
+        required = _UPGRADABLE_FROM.get(version[:2])
+        if required and server < required:
+            echo(
+                f"warning: the member at {url} runs etcd {text(server)}, but etcd supports an upgrade to "
+                f"{text(version[:2])} only from {text(required)} or newer",
+                err=True,
+            )
         servers.append(server[:2])
     return servers
 

@@ -171,3 +171,16 @@ def test_the_record_keeps_the_newest_release_and_replaces_damage(tmp_path):
     for version in ((3, 4, 23), (3, 5, 16), (3, 4, 23)):
         version_record.update(tmp_path, version)
     assert version_record.read(tmp_path) == (3, 5, 16)
+
+
+@pytest.mark.parametrize(
+    ("running", "required"),
+    [((3, 5, 31), "3.5.32"), ((3, 5, 32), ""), ((3, 6, 10), "3.6.11"), ((3, 6, 11), "")],
+)
+def test_a_rolling_upgrade_from_an_old_patch_release_warns(running, required, monkeypatch, capsys):
+    monkeypatch.setattr(etcd_change.store_member, "other_peer_urls", lambda _: ["https://127.0.0.1:1"])
+    monkeypatch.setattr(etcd_change, "_peer_versions", lambda *_: (running, running))
+    etcd_change._check_other_machines(None, (3, running[1] + 1, 0))
+    warning = capsys.readouterr().err
+    assert required in warning
+    assert bool(warning) == bool(required)

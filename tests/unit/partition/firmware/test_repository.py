@@ -346,6 +346,24 @@ def test_a_download_does_not_change_the_temporary_directory_of_the_process(tmp_p
     assert tempfile.gettempdir() == before
 
 
+def test_metadata_is_never_moved_between_directories(
+    publisher: Publisher, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Landlock ABI 1 denies such moves. They return if python-tuf renames its private ``_persist_file``."""
+    publisher.publish(1, b"an image")
+    moves = set()
+    replace = os.replace
+
+    def record(source: str, target: str, **options: Any) -> None:
+        moves.add((Path(source).parent.name, Path(target).parent.name))
+        replace(source, target, **options)
+
+    monkeypatch.setattr(os, "replace", record)
+    publisher.source.refresh()
+    assert ("root_history", "root_history") in moves
+    assert all(source == target for source, target in moves)
+
+
 def test_any_number_of_root_renewals_is_followed(
     publisher: Publisher, monkeypatch: pytest.MonkeyPatch
 ) -> None:
