@@ -114,4 +114,4 @@ def check_form(token: str, algorithm: str, characters_max: int) -> dict[str, Any
         )
     decode(initialization_vector, _IV_BYTES)
     decode(tag, _TAG_BYTES)
-    return header
+    return dict(header)

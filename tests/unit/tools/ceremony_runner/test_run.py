@@ -174,7 +174,7 @@ def test_a_dry_run_does_nothing(officers_workspace: Workspace) -> None:
         ("[" * 50_000, "holds no answers"),  # too deep, or on newer Pythons just unterminated
         ('{"confirm": ["continue"]}', "one answer for each of 3 steps"),
         ('{"confirm": ["yes", "yes", "yes"]}', '"continue" and "abort"'),
-        ('{"parameters": {"other": "x"}}', "names of the plan"),
+        ('{"parameters": {"other": "x"}}', 'unknown field "other"'),
         ('{"confirm": ["continue", "continue", "continue"]}', "directory has no value"),
         ('{"parameters": {"directory": "--x"}, "confirm": ["abort"]}', "not begin with a dash"),
         ('{"parameters": {"directory": 1.5}, "confirm": ["abort"]}', "must be a string or an integer"),
