@@ -238,3 +238,10 @@ def test_a_modified_blob_raises_only_invalid_file(
             bytes(content), exchange.private_key, exchange.certificate_der
         )
         assert plaintexts_of(opened) == CONTENT
+
+
+def test_a_blob_may_have_a_padded_thumbprint(exchange: ExchangeKey, blob: bytes) -> None:
+    fields = json.loads(blob)
+    fields["WrappedKey"]["x5t_256"] += "="
+    opened = restore_blob.open_restore_blob(canonical(fields), exchange.private_key, exchange.certificate_der)
+    assert plaintexts_of(opened) == CONTENT
