@@ -15,7 +15,6 @@ import grpc
 from hsm_pool.client import channels, key_names, outages, real_clock, streamed_calls, stubs
 from hsm_pool.client.async_call_stream import AsyncCallStream
 from hsm_pool.client.async_methods import AsyncMethods
-from hsm_pool.client.call_queue import CallQueue, CallQueues, Ticket
 from hsm_pool.client.calls import ATTEMPT_SECONDS, CALL_SECONDS, LEASE_PAUSE_SECONDS, LEASE_SECONDS, Call
 from hsm_pool.client.connection import Connection, load_running
 from hsm_pool.client.errors import CallIndefinite, NoResponse, PoolClosed, for_read, from_rpc
@@ -80,7 +79,6 @@ class AsyncPool(AsyncMethods):
         self._process_id = 0
         self._streaming = streaming and not streamed_calls.is_traced()
         self._streams = [AsyncCallStream() for _ in connection.partitions]
-        self._queues = CallQueues(len(connection.partitions))
         self._balancer = Balancer(len(connection.partitions))
         self.retry_counts = self._balancer.counts
         """Counters of overload responses and hedged requests since the client was created."""
@@ -97,7 +95,7 @@ class AsyncPool(AsyncMethods):
         return AsyncPool(load_running(Path(path)), client, **options)
 
     async def close(self) -> None:
-        """Close all channels.
+        """Close all channels, and stop using the credential.
 
         Later calls raise PoolClosed. Mutations in progress raise CallIndefinite, because their outcome is
         unknown.
@@ -107,7 +105,9 @@ class AsyncPool(AsyncMethods):
             return
         if not self._loop.is_closed():
             self._check_loop()
+            self._balancer.queues.close()
         self._closed = True
+        is_renewing = self._tokens is not None and self._tokens.close()
         for check in self._checks:
             check.cancel()
         for stream in self._streams:
@@ -117,6 +117,8 @@ class AsyncPool(AsyncMethods):
         # grpc.aio stops its thread only when the last channel is freed. Until then, a fork is unsafe.
         self._channels.clear()
         self._stubs.clear()
+        if self._tokens and is_renewing:
+            await asyncio.to_thread(self._tokens.join)
 
     async def __aenter__(self) -> Self:
         return self
@@ -141,7 +143,9 @@ class AsyncPool(AsyncMethods):
             async for response in stream:
                 yield response
         except grpc.RpcError as error:
-            raise for_read(from_rpc(error)) from None
+            failure = for_read(from_rpc(error))
+            self._record_error(failure)
+            raise failure from None
         except asyncio.CancelledError:
             if self._cancelled_by_close():
                 raise NoResponse("the client was closed") from None
@@ -184,30 +188,31 @@ class AsyncPool(AsyncMethods):
         if self._pinned is not None:
             return await self._once(call, self._pinned, total)
         self._check_loop()
-        streamed = self._is_streamed(call)
-        call_queue = self._queues.select(call, streamed=streamed)
         now = real_clock.monotonic()
-        ticket = Ticket(now, now + total)
-        failure = ""
+        deadline = now + total
+        sleeper = _Sleeper()
+        hedged_call = HedgedCall(
+            self._balancer, call, deadline, sleeper.wake, streamed=self._is_streamed(call)
+        )
+        is_single_streamed_call = hedged_call.streamed and not hedged_call.has_concurrent_calls
         try:
-            if not call_queue.try_start(ticket):
-                await _wait_for_slot(call_queue, ticket)
-            elif call_queue.in_flight > 1 or not streamed:
+            hedged_call.start(now)
+            if hedged_call.is_queued:
+                await sleeper.sleep(total, is_queued=True)
+            elif not is_single_streamed_call:
                 # The loop may start thousands of other tasks before it sends this request. Let it do so
                 # before the attempt's timeout begins. A single streamed call is too short for this cost.
                 await asyncio.sleep(0)
             if self._tokens:
-                await self._wait_for_token(ticket.deadline - real_clock.monotonic())
-            return await self._fail_over(call, ticket.deadline, streamed=streamed)
-        except BaseException as error:
-            failure = type(error).__name__
+                await self._wait_for_token(deadline - real_clock.monotonic())
+            return await self._fail_over(call, hedged_call, sleeper)
+        except MHSMError as error:
             self._record_error(error)
             raise
         finally:
-            call_queue.leave(ticket, real_clock.monotonic(), failure)
+            hedged_call.close(real_clock.monotonic())
 
-    async def _fail_over(self, call: Call[T], deadline: float, *, streamed: bool) -> T:
-        hedged_call = HedgedCall(self._balancer, call, deadline)
+    async def _fail_over(self, call: Call[T], hedged_call: HedgedCall, sleeper: _Sleeper) -> T:
         pending: dict[asyncio.Future[T], int] = {}
         try:
             while True:
@@ -221,7 +226,10 @@ class AsyncPool(AsyncMethods):
                         if hedged_call.allows_parallel:
                             pending[self._begin(call, step)] = index
                             continue
-                        result = await self._attempt(call, index, step.seconds, streamed=streamed)
+                        result = await self._attempt(call, index, step.seconds, streamed=hedged_call.streamed)
+                    elif not pending:
+                        await sleeper.sleep(step, is_queued=hedged_call.is_queued)
+                        continue
                     else:
                         done = await _wait_for_first(pending, step)
                         if done is None:
@@ -264,7 +272,7 @@ class AsyncPool(AsyncMethods):
         deadline = real_clock.monotonic() + seconds
         finished = asyncio.wrap_future(request)
         try:
-            await _wait_for_first([finished], seconds)
+            await _wait_for_first([finished], self._tokens.wait_seconds(seconds))
         finally:
             finished.cancel()
         self._tokens.require_token(request)
@@ -309,7 +317,7 @@ class AsyncPool(AsyncMethods):
     def _metadata(self) -> Metadata:
         return self._tokens.metadata() if self._tokens else None
 
-    def _record_error(self, error: BaseException) -> None:
+    def _record_error(self, error: MHSMError) -> None:
         if self._tokens and isinstance(error, Unauthenticated):
             self._tokens.record_rejection()
 
@@ -357,16 +365,28 @@ def _channel_opener(*arguments: Any, **options: Any) -> Callable[[], grpc.aio.Ch
     return partial(grpc.aio.secure_channel, *arguments, **options)
 
 
-async def _wait_for_slot(call_queue: CallQueue, ticket: Ticket) -> None:
-    woken: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-    if not call_queue.try_start(ticket, partial(_wake, woken)):
-        await woken
-    call_queue.require_started(ticket)
+class _Sleeper:
+    """A call's sleep, which its queue can end early."""
 
+    _woken: asyncio.Future[None] | None = None
 
-def _wake(woken: asyncio.Future[None]) -> None:
-    if not woken.cancelled():
-        woken.set_result(None)
+    def wake(self) -> None:
+        if self._woken and not self._woken.done():
+            self._woken.set_result(None)
+
+    async def sleep(self, seconds: float, *, is_queued: bool) -> None:
+        loop = asyncio.get_running_loop()
+        self._woken = loop.create_future()
+        if not is_queued:
+            await _wait_for_first([self._woken], seconds)
+            return
+        # If a test has stopped the loop's clock, the calls ahead still wake this one. A timer thread for each
+        # of thousands of queued calls would delay the timers of those in flight.
+        timer = loop.call_later(seconds, self.wake)
+        try:
+            await self._woken
+        finally:
+            timer.cancel()
 
 
 async def _wait_for_first(pending: Collection[asyncio.Future[T]], seconds: float) -> asyncio.Future[T] | None:

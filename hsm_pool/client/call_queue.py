@@ -2,9 +2,21 @@
 
 Without a limit, a burst waits inside gRPC, where the wait counts against each attempt's timeout. The attempts
 expire and are retried behind the rest of the burst, until almost none reaches a partition in time. A call
-therefore waits here, before its first attempt, and holds its slot until its last attempt has ended.
+therefore waits here before each round, in which it tries each partition once.
 
-Each kind of work has its own queue, so that slow calls do not delay fast ones.
+Each kind of work has its own queue, so that slow calls do not delay fast ones. Within a queue, a call passes
+these gates in order. The limits grow from gate to gate, so neither a target nor a vault can fill the queue.
+
+======= ======================================== =====================
+gate    shared by                                kept during a backoff
+======= ======================================== =====================
+target  the calls of one method on one object    yes
+retries one vault's calls after a failed round   yes
+vault   the calls to one vault, or to the HSM    no
+slots   all calls                                no
+======= ======================================== =====================
+
+The first two are the retry budget: they limit the rate of retries, however many calls are failing.
 """
 
 from __future__ import annotations
@@ -12,7 +24,7 @@ from __future__ import annotations
 import threading
 from collections import OrderedDict
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 from hsm_pool import limits
@@ -28,81 +40,189 @@ IN_FLIGHT_MAX: Final = {
     "slow writes": 6,
     "long calls": 8,
 }
-"""Each limit fits the admission queue of one partition, which may get all of a client's calls."""
+"""The limits for one vault. A target gets a quarter less, and all vaults together a quarter more. That still
+fits the admission queue of one partition, which may get all of a client's calls.
+"""
+FAILING_CALLS_MAX: Final = 2
+"""The limit of a target whose last round failed."""
+RETRYING_CALLS_MAX: Final = 12
+"""The limit of a vault's retries."""
 _STREAMED: Final = "streamed operations"
 _SLOW_WRITES: Final = frozenset({"BatchWrite", "CreateCertificate", "RotateKey"})
 """The methods, other than CreateKey, that may generate an RSA key."""
+
+_GateKey = tuple[str, ...]
+"""A gate's kind, followed by the names that identify it."""
+_SLOTS: Final = ("slots",)
 
 
 @dataclass(slots=True, eq=False)
 class Ticket:
     """One call's position in a queue. Times are in monotonic seconds."""
 
-    arrived_at: float
+    target: _GateKey
+    vault: str
     deadline: float
+    wake: Callable[[], object]
+    """Called when a waiting call is started or rejected, and when the queue is closed. It must not block."""
+    path: tuple[_GateKey, ...] = ()
+    queued_at: float = 0.0
     started_at: float | None = None
-    """When the call got its slot. None if it is still waiting or was rejected."""
+    """When the call got its slot. None while it has none."""
+    is_rejected: bool = False
+
+
+@dataclass(slots=True)
+class _Gate:
+    limit: int
+    holders: set[Ticket] = field(default_factory=set)
+    waiting: OrderedDict[Ticket, None] = field(default_factory=OrderedDict)
+    failure: str = ""
+    """For a target, the name of the error with which its last round failed."""
+
+    def has_room(self) -> bool:
+        if self.failure and len(self.holders) >= FAILING_CALLS_MAX:
+            return False
+        return len(self.holders) < self.limit
 
 
 class CallQueue:
-    """The slots and the waiting calls for one kind of work. Thread-safe.
-
-    A waiting call needs no timer. All calls in a queue have the same timeout, so those ahead of it end before
-    its deadline, and then :meth:`leave` starts or rejects it.
-    """
+    """The gates for one kind of work. A gate exists only while calls use it. Thread-safe."""
 
     def __init__(self, name: str, in_flight_max: int) -> None:
         self.name = name
-        self.in_flight = 0
-        self._in_flight_max = in_flight_max
+        self.is_closed = False
+        quarter = in_flight_max // 4
+        self._limits = {
+            "target": in_flight_max - quarter,
+            "retries": min(RETRYING_CALLS_MAX, in_flight_max - quarter),
+            "vault": in_flight_max,
+            "slots": in_flight_max + quarter,
+        }
         self._lock = threading.Lock()
-        self._waiting: OrderedDict[Ticket, Callable[[], object]] = OrderedDict()
+        self._gates: dict[_GateKey, _Gate] = {}
         self._duration = LatencyEstimate()
         self._last_failure = ""
 
-    def try_start(self, ticket: Ticket, wake: Callable[[], object] | None = None) -> bool:
-        """Give the call a slot and return True if one is free. Otherwise queue it, if ``wake`` is given.
+    @property
+    def is_in_use(self) -> bool:
+        return bool(self._gates)
 
-        ``wake`` is called once, when the call is started or rejected, and must not block. In every case, the
-        caller must finally call :meth:`leave`.
+    def join(self, ticket: Ticket, now: float) -> None:
+        """Give a new call a slot, or queue it. In both cases, the caller must finally call :meth:`leave`."""
+        with self._lock:
+            ticket.path = (ticket.target, ("vault", ticket.vault), _SLOTS)
+            ticket.queued_at = now
+            self._advance(ticket, ticket.path, now)
+
+    def back_off(self, ticket: Ticket, now: float, failure: str) -> int:
+        """Pass the slot on after a failed round. Return how many calls wait for the same retry budget."""
+        with self._lock:
+            self._record_outcome(ticket, failure)
+            ticket.started_at = None
+            self._release(ticket, ticket.path[-2:], now)
+            return sum(len(self._gates[key].waiting) for key in ticket.path[:-2])
+
+    def rejoin(self, ticket: Ticket, now: float) -> None:
+        """Queue a call for its next round, after its backoff."""
+        with self._lock:
+            retries = ("retries", ticket.vault)
+            self._release(ticket, (retries,), now)
+            ticket.path = (ticket.target, retries, *ticket.path[-2:])
+            ticket.queued_at = now
+            # As the oldest call, it goes first if the target has recovered, and last if not.
+            gate = self._gates[ticket.target]
+            gate.waiting[ticket] = None
+            gate.waiting.move_to_end(ticket, last=False)
+            gate.holders.discard(ticket)
+            self._admit([ticket.target], now)
+
+    def leave(self, ticket: Ticket, now: float, failure: str | None = None) -> None:
+        """Remove a call, wherever it is, and pass on all that it holds.
+
+        Args:
+            ticket: The call.
+            now: The current time.
+            failure: The name of the retriable error that ended the call, "" if a partition processed the
+                call, or None if it has no outcome.
         """
         with self._lock:
-            if self.in_flight < self._in_flight_max:
-                self.in_flight += 1
-                ticket.started_at = ticket.arrived_at
-                return True
-            if wake:
-                self._waiting[ticket] = wake
-            return False
+            if ticket.started_at is not None and failure is not None:
+                self._record_outcome(ticket, failure)
+                if not failure:
+                    self._duration.add_sample(now - ticket.started_at)
+            self._release(ticket, ticket.path, now)
 
-    def require_started(self, ticket: Ticket) -> None:
-        """Raise Overloaded if a call has finished waiting and has no slot."""
-        if ticket.started_at is not None:
-            return
+    def close(self) -> None:
+        with self._lock:
+            self.is_closed = True
+            for gate in self._gates.values():
+                for ticket in (*gate.holders, *gate.waiting):
+                    ticket.wake()
+
+    def not_sent_error(self, ticket: Ticket) -> Overloaded:
         message = (
             f"the client is overloaded: the call was not sent, because the {self.name} queued before it "
             "did not finish in time; send fewer calls at once, or increase timeout_seconds"
         )
-        if self._last_failure:
-            message += f" (the previous call failed with {self._last_failure})"
-        raise Overloaded(message, client_queue=self.name)
+        gate = self._gates.get(ticket.target)
+        if failure := (gate and gate.failure) or self._last_failure:
+            message += f" (the previous call failed with {failure})"
+        return Overloaded(message, client_queue=self.name)
 
-    def leave(self, ticket: Ticket, now: float, failure: str = "") -> None:
-        """Remove a call and pass its slot on. ``failure`` is the name of its exception, if it raised one."""
-        with self._lock:
-            if ticket.started_at is None:
-                self._waiting.pop(ticket, None)
-                return
-            self.in_flight -= 1
-            self._last_failure = failure
-            if not failure:
-                self._duration.add_sample(now - ticket.started_at)
-            while self._waiting and self.in_flight < self._in_flight_max:
-                oldest, wake = self._waiting.popitem(last=False)
-                if self._can_finish(oldest, now):
-                    self.in_flight += 1
-                    oldest.started_at = now
-                wake()
+    def _record_outcome(self, ticket: Ticket, failure: str) -> None:
+        self._gates[ticket.target].failure = failure
+        self._last_failure = failure
+
+    def _advance(self, ticket: Ticket, keys: tuple[_GateKey, ...], now: float) -> bool:
+        """Move a call through gates until one is full. Return whether it has got a slot."""
+        for key in keys:
+            gate = self._gates.get(key)
+            if gate is None:
+                gate = _Gate(self._limits[key[0]])
+                self._gates[key] = gate
+            elif gate.waiting or not gate.has_room():
+                gate.waiting[ticket] = None
+                return False
+            gate.holders.add(ticket)
+        ticket.started_at = now
+        return True
+
+    def _release(self, ticket: Ticket, keys: tuple[_GateKey, ...], now: float) -> None:
+        self._admit(self._remove(ticket, keys), now)
+
+    def _remove(self, ticket: Ticket, keys: tuple[_GateKey, ...]) -> list[_GateKey]:
+        """Remove a call from gates, and return those at which other calls are waiting."""
+        contended = []
+        for key in keys:
+            if gate := self._gates.get(key):
+                gate.holders.discard(ticket)
+                gate.waiting.pop(ticket, None)
+                if gate.waiting:
+                    contended.append(key)
+                elif not gate.holders:
+                    del self._gates[key]
+        return contended
+
+    def _admit(self, keys: list[_GateKey], now: float) -> None:
+        """Fill the gates from their waiting calls, and reject the calls that have too little time left."""
+        while keys:
+            key = keys[-1]
+            gate = self._gates.get(key)
+            if not (gate and gate.waiting and gate.has_room()):
+                keys.pop()
+                continue
+            # Among failing calls, the newest goes first. The oldest has no time left for a backoff, so it
+            # would make way for the next one at once, and the rate of retries would have no limit.
+            ticket, _ = gate.waiting.popitem(last=bool(gate.failure) or key[0] == "retries")
+            if not self._can_finish(ticket, now):
+                ticket.is_rejected = True
+                keys += self._remove(ticket, ticket.path)
+                ticket.wake()
+                continue
+            gate.holders.add(ticket)
+            if self._advance(ticket, ticket.path[ticket.path.index(key) + 1 :], now):
+                ticket.wake()
 
     def _can_finish(self, ticket: Ticket, now: float) -> bool:
         """Return whether a call has enough time left to be sent.
@@ -113,7 +233,7 @@ class CallQueue:
         # The mean is doubled because a partition queues a call for at most half of its remaining time.
         needed = max(self._duration.late_seconds, 2 * self._duration.mean)
         # A few slow calls must not cause the rejection of calls that have hardly waited.
-        return ticket.deadline - now > min(needed, now - ticket.arrived_at)
+        return ticket.deadline - now > min(needed, now - ticket.queued_at)
 
 
 class CallQueues:
@@ -124,11 +244,26 @@ class CallQueues:
         self._queues = {name: CallQueue(name, size) for name, size in sizes.items()}
 
     @property
-    def in_flight(self) -> int:
-        return sum(queue.in_flight for queue in self._queues.values())
+    def is_idle(self) -> bool:
+        return not any(queue.is_in_use for queue in self._queues.values())
+
+    def close(self) -> None:
+        for queue in self._queues.values():
+            queue.close()
 
     def select(self, call: Call[Any], *, streamed: bool) -> CallQueue:
         return self._queues[_STREAMED if streamed else _queue_name(call)]
+
+
+def ticket_for(call: Call[Any], deadline: float, wake: Callable[[], object]) -> Ticket:
+    request = call.request
+    name: str = getattr(request, "name", "")
+    if name:
+        vault = name.split("/", 2)[1] if name.startswith("vaults/") else ""
+    else:
+        name = getattr(request, "key_id", "")
+        vault = getattr(request, "vault", "")
+    return Ticket(("target", vault, name, call.method), vault, deadline, wake)
 
 
 def _queue_name(call: Call[Any]) -> str:

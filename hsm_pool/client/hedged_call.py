@@ -1,4 +1,4 @@
-"""The state machine that decides when one call is retried, or also sent to another partition (hedged).
+"""The state machine that decides when one call is queued, sent, retried or hedged.
 
 It does no I/O, so that the synchronous and asyncio clients can share it.
 
@@ -12,13 +12,22 @@ none of its attempts is still in progress.
 from __future__ import annotations
 
 import threading
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
+from hsm_pool.client.call_queue import CallQueues, ticket_for
 from hsm_pool.client.calls import ATTEMPT_SECONDS, Call
-from hsm_pool.client.errors import CallIndefinite
+from hsm_pool.client.errors import CallIndefinite, PoolClosed
 from hsm_pool.client.hedging import HedgingPolicy
-from hsm_pool.client.retry import Attempts, RetryBudget, RetryCounts, Rotation, retriable
+from hsm_pool.client.retry import (
+    Attempts,
+    RetryCounts,
+    Rotation,
+    indicates_unhealthy_partition,
+    retriable,
+    shared_backoff_seconds,
+)
 from hsm_pool.errors import MHSMError, Overloaded
 
 HEALTH_SECONDS = 0.3
@@ -43,7 +52,7 @@ class HealthCheck:
 
 
 class Balancer:
-    """Partition health and latency state, shared by all calls of a client. Thread-safe."""
+    """The queues, partition health and latencies, shared by all calls of a client. Thread-safe."""
 
     def __init__(self, partitions: int) -> None:
         self.lock = threading.Lock()
@@ -51,7 +60,7 @@ class Balancer:
         self.rotation = Rotation(partitions)
         self.hedging = HedgingPolicy()
         self.counts = RetryCounts()
-        self.retry_budget = RetryBudget()
+        self.queues = CallQueues(partitions)
 
     def stay(self, index: int) -> None:
         """Prefer partition ``index``, which has just completed a call over a stream, for the next call."""
@@ -66,33 +75,76 @@ class Balancer:
 class HedgedCall:
     """Decides when, and to which partition, one call is sent and resent.
 
+    It owns the call's place in the queue, from :meth:`start` until :meth:`close`.
     Whenever :meth:`next` returns a :class:`Send`, the client must send the call, and then report the outcome
     with :meth:`record_response` or :meth:`record_failure`.
 
-    ``deadline`` covers all attempts, and is in monotonic seconds.
+    ``deadline`` covers all attempts, and is in monotonic seconds. ``wake`` must end the client's wait.
     """
 
-    def __init__(self, balancer: Balancer, call: Call[Any], deadline: float) -> None:
+    def __init__(
+        self,
+        balancer: Balancer,
+        call: Call[Any],
+        deadline: float,
+        wake: Callable[[], object],
+        *,
+        streamed: bool = False,
+    ) -> None:
         self._balancer = balancer
         self._method = call.method
         self._attempt_seconds = ATTEMPT_SECONDS[call.kind]
         self._is_read_only = call.kind in {"read", "crypto"}
         self.allows_parallel = call.kind == "mutation" and bool(getattr(call.request, "request_id", ""))
+        self.streamed = streamed
         self._deadline = deadline
-        self._attempts = Attempts(deadline, call.kind == "mutation", balancer.counts, balancer.retry_budget)
+        self._queue = balancer.queues.select(call, streamed=streamed)
+        self._ticket = ticket_for(call, deadline, wake)
+        self._attempts = Attempts(deadline, call.kind == "mutation", balancer.counts)
         self._in_flight: dict[int, float] = {}
         self._short = False
         """Whether the current attempt has a shortened timeout, to leave time for another partition."""
         self._shortened = 0
+        self._hedges = 0
+        """The number of extra requests in this round."""
+        self._silent: list[int] = []
+        """The partitions that did not respond in this round. They are at fault only if another one does."""
         self._not_before = 0.0
+        self._has_failed_round = False
+        self._is_backing_off = False
+        self._failure: str | None = None
+        """The call's outcome, as :meth:`CallQueue.leave` takes it."""
+        self._last_error: MHSMError | None = None
         self._final_error: MHSMError | None = None
+
+    @property
+    def is_queued(self) -> bool:
+        """Whether the call waits for other calls, which will wake it."""
+        return self._ticket.started_at is None and not self._is_backing_off
+
+    @property
+    def has_concurrent_calls(self) -> bool:
+        """Before :meth:`start`, whether other calls are using the same queue."""
+        return self._queue.is_in_use
+
+    def start(self, now: float) -> None:
+        self._queue.join(self._ticket, now)
+
+    def close(self, now: float) -> None:
+        """Leave the queue. The client must call this once, however the call ends."""
+        self._queue.leave(self._ticket, now, self._failure)
 
     def next(self, now: float) -> Send | HealthCheck | float:
         """Return what the client must do next: send the call, check a partition's health, or wait.
 
-        If the result is a number, the client must wait that many seconds, or until one of the RPCs in
-        progress completes if that is sooner.
+        If the result is a number, the client must wait that many seconds, or until it is woken or one of the
+        RPCs in progress completes.
+
+        Raises:
+            MHSMError: The call's time ran out in the queue, or the client was closed.
         """
+        if self._ticket.started_at is None and (seconds := self._seconds_until_round(now)):
+            return seconds
         balancer = self._balancer
         with balancer.lock:
             due = balancer.rotation.check_due(now)
@@ -104,6 +156,7 @@ class HedgedCall:
             if self._in_flight:
                 if not self._may_hedge(now):
                     return left
+                self._hedges += 1
                 balancer.counts.late += 1
             tried = self._attempts.tried | self._in_flight.keys()
             index = balancer.rotation.choose(tried, mutation=self._attempts.mutation)
@@ -114,9 +167,7 @@ class HedgedCall:
                 self._not_before = now + delay
             else:
                 delay *= 2**self._shortened
-                self._short = (
-                    self._is_read_only and delay < seconds and self._has_other() and balancer.hedging.borrow()
-                )
+                self._short = self._is_read_only and delay < seconds and self._can_try_other()
                 seconds = delay if self._short else seconds
             return Send(index, seconds)
 
@@ -125,10 +176,7 @@ class HedgedCall:
         balancer = self._balancer
         with balancer.lock:
             delay = balancer.hedging.seconds(self._method)
-            balancer.hedging.record_response(self._method, now - self._in_flight.pop(index))
-            balancer.retry_budget.record_success()
-            self._settle(late=False)
-            balancer.rotation.healthy(index)
+            self._record_processed(index, now - self._in_flight.pop(index), now)
             for other, since in self._in_flight.items():
                 if now - since >= delay:
                     balancer.rotation.unhealthy(other, now)
@@ -140,24 +188,68 @@ class HedgedCall:
             MHSMError: No further attempt will be made; this is the error for the caller.
         """
         balancer = self._balancer
+        self._last_error = error
         with balancer.lock:
             seconds = now - self._in_flight.pop(index)
-            responded = not retriable(error)
-            if responded:
-                balancer.hedging.record_response(self._method, seconds)
-            if responded or isinstance(error, Overloaded):
+            self._record_lateness(error)
+            if not retriable(error):
+                self._record_processed(index, seconds, now)
+            elif isinstance(error, Overloaded):
                 balancer.rotation.healthy(index)
-            else:
+            elif isinstance(error, CallIndefinite):
+                self._silent.append(index)
+            elif indicates_unhealthy_partition(error):
                 balancer.rotation.unhealthy(index, now)
-            self._settle(late=isinstance(error, CallIndefinite | Overloaded))
             try:
                 pause = self._attempts.backoff(error, index, balancer.partitions, now)
             except MHSMError as last:
                 self._final_error = self._final_error or last
             else:
+                self._has_failed_round = self._has_failed_round or pause > 0
                 self._not_before = max(self._not_before, now + pause) if self._in_flight else now + pause
-        if self._final_error and not self._in_flight:
+        if self._in_flight:
+            return
+        if self._final_error:
+            self._failure = type(self._final_error).__name__ if retriable(self._final_error) else ""
             raise self._attempts.open_outcome or self._final_error
+        if self._has_failed_round:
+            self._back_off(error, now)
+
+    def _record_processed(self, index: int, seconds: float, now: float) -> None:
+        self._balancer.hedging.record_response(self._method, seconds)
+        for other in self._silent:
+            self._balancer.rotation.unhealthy(other, now)
+        self._balancer.rotation.healthy(index)
+        if self._hedges:
+            self._balancer.hedging.charge(self._hedges)
+            self._hedges = 0
+        self._failure = ""
+
+    def _back_off(self, error: MHSMError, now: float) -> None:
+        self._has_failed_round = False
+        self._is_backing_off = True
+        self._hedges = 0
+        self._silent.clear()
+        waiting_calls = self._queue.back_off(self._ticket, now, type(error).__name__)
+        shared_end = min(self._deadline, now + shared_backoff_seconds(waiting_calls))
+        self._not_before = max(self._not_before, shared_end)
+
+    def _seconds_until_round(self, now: float) -> float:
+        """Return how long a call without a slot must wait, or 0 if it has just got one."""
+        if self._queue.is_closed:
+            raise self._attempts.open_outcome or PoolClosed
+        if self._is_backing_off:
+            if now < self._not_before:
+                return self._not_before - now
+            self._is_backing_off = False
+            self._queue.rejoin(self._ticket, now)
+        if self._ticket.started_at is not None:
+            return 0.0
+        if now < self._deadline and not self._ticket.is_rejected:
+            return self._deadline - now
+        if self._last_error is None:
+            raise self._queue.not_sent_error(self._ticket)
+        raise self._attempts.timeout_error(self._balancer.partitions, self._last_error)
 
     def _may_hedge(self, now: float) -> bool:
         return (
@@ -165,27 +257,18 @@ class HedgedCall:
             and self._final_error is None
             and len(self._in_flight) < _CONCURRENT_ATTEMPTS_MAX
             and now < self._deadline
-            and self._has_other()
-            and self._balancer.hedging.borrow()
+            and self._can_try_other()
         )
 
-    def _has_other(self) -> bool:
-        return len(self._attempts.tried | self._in_flight.keys()) < self._balancer.partitions
+    def _can_try_other(self) -> bool:
+        has_other = len(self._attempts.tried | self._in_flight.keys()) < self._balancer.partitions
+        return has_other and self._balancer.hedging.has_credit
 
-    def _settle(self, *, late: bool) -> None:
-        """Update the retry credits after an RPC that was sent with a shortened timeout has finished.
-
-        A read-only call gets a short timeout, so that there is time to try another partition if the first one
-        is slow. The client has a limited number of credits for such extra requests, and shortening the
-        timeout takes one credit in advance.
-
-        If the attempt timed out (``late`` is true), the credit stays spent and the call is counted as late.
-        Otherwise no extra request is needed, so the credit is refunded. If the timeout was not shortened,
-        this method does nothing.
-        """
-        if self._short and late:
+    def _record_lateness(self, error: MHSMError) -> None:
+        """Count a hedge if an attempt has failed because its timeout was shortened."""
+        # A partition rejects a call that would be queued for too long. Injected throttling is unrelated.
+        is_queue_too_long = isinstance(error, Overloaded) and "fault_id" not in error.metadata
+        if self._short and (isinstance(error, CallIndefinite) or is_queue_too_long):
             self._shortened += 1
+            self._hedges += 1
             self._balancer.counts.late += 1
-        elif self._short:
-            self._balancer.hedging.refund()
-        self._short = False

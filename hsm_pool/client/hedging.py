@@ -3,6 +3,9 @@
 Trying a second partition in this way is called hedging. The waiting time is based on the latency measured for
 each RPC method. To limit the extra load on a healthy pool, hedging a call costs one credit, and each response
 earns only a fraction of a credit.
+
+A call pays only when a partition has processed it. It holds no credit in advance, so calls that hang, fail or
+are cancelled cannot take away the credit that other calls need.
 """
 
 from __future__ import annotations
@@ -16,9 +19,8 @@ HEDGED_FRACTION = 0.05
 """The fraction of calls that may be hedged."""
 _INITIAL_CREDIT = 10.0
 _CREDIT_MAX = 100.0
-"""The maximum number of credits that can accumulate. Each hedged call spends one, so this many calls can fail
-over at once when a partition stops.
-"""
+_DEBT_MAX = 10.0
+"""All calls in flight may hedge at once when a partition stops. This limits how long hedging then pauses."""
 _MARGIN = 2.0
 """The hedging delay is this multiple of the estimated latency. The margin is needed because a partition
 rejects a call that would be queued for half of its timeout.
@@ -72,13 +74,9 @@ class HedgingPolicy:
             seconds = min(seconds, self.seconds(method))
         latency.add_sample(seconds)
 
-    def borrow(self) -> bool:
-        """Spend the credit for one hedged call. Return False if none is available."""
-        if self._credit < 1.0:
-            return False
-        self._credit -= 1.0
-        return True
+    @property
+    def has_credit(self) -> bool:
+        return self._credit >= 1.0
 
-    def refund(self) -> None:
-        """Give back the credit that :meth:`borrow` took, because the call did not need a second partition."""
-        self._credit += 1.0
+    def charge(self, hedges: int) -> None:
+        self._credit = max(-_DEBT_MAX, self._credit - hedges)

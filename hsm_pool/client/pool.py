@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import os
 import queue
 import threading
@@ -16,7 +15,6 @@ from typing import Any, Self, TypeVar, Unpack
 import grpc
 
 from hsm_pool.client import channels, key_names, outages, real_clock, streamed_calls, stubs
-from hsm_pool.client.call_queue import CallQueue, CallQueues, Ticket
 from hsm_pool.client.call_stream import CallStream
 from hsm_pool.client.calls import ATTEMPT_SECONDS, CALL_SECONDS, LEASE_PAUSE_SECONDS, LEASE_SECONDS, Call
 from hsm_pool.client.connection import Connection, load_running
@@ -24,13 +22,15 @@ from hsm_pool.client.errors import PoolClosed, for_read, from_rpc
 from hsm_pool.client.fields import PoolOptions
 from hsm_pool.client.hedged_call import HEALTH_SECONDS, Balancer, HealthCheck, HedgedCall, Send
 from hsm_pool.client.methods import Methods
-from hsm_pool.client.token_cache import DEFAULT_SCOPE, Credential, Metadata, TokenCache
+from hsm_pool.client.token_cache import DEFAULT_SCOPE, Credential, Metadata, TokenCache, is_asynchronous
 from hsm_pool.errors import MHSMError, NotFresh, Unauthenticated
 from mhsm.crypto.v1 import crypto_pb2
 
 __all__ = ["Pool"]
 
 T = TypeVar("T")
+_Events = queue.SimpleQueue[int | None]
+"""What ends a call's wait: the index of a partition whose RPC has completed, or None if the call is woken."""
 
 _reopening = threading.Lock()
 _inherited: list[object] = []
@@ -77,7 +77,7 @@ class Pool(Methods):
         self._pinned = partition
         self._timeout_seconds = timeout_seconds
         self._streaming = streaming and not streamed_calls.is_traced()
-        if inspect.iscoroutinefunction(getattr(credential, "get_token", None)):
+        if credential is not None and is_asynchronous(credential):
             raise TypeError("an asynchronous credential needs AsyncPool")
         self._credential = credential
         self._credential_scope = credential_scope
@@ -95,7 +95,6 @@ class Pool(Methods):
         self._channels: list[grpc.Channel] = self._open_channels(grpc.secure_channel)
         self._stubs: dict[tuple[Any, int], Any] = {}
         self._streams = [CallStream() for _ in self._channels]
-        self._queues = CallQueues(len(self._channels))
         self._unqueued: list[None] = []
         """One item for each call in flight that bypasses the queues. Unlike a counter, it needs no lock."""
         self._balancer = Balancer(len(self._channels))
@@ -113,7 +112,7 @@ class Pool(Methods):
         with _reopening:
             if self._process_id == os.getpid():
                 return
-            if self._queues.in_flight or self._unqueued:
+            if self._unqueued or not self._balancer.queues.is_idle:
                 raise RuntimeError(
                     "a Pool must have no calls in progress when the process forks; "
                     "fork earlier, or use the start method 'spawn'"
@@ -136,7 +135,7 @@ class Pool(Methods):
         return Pool(load_running(Path(path)), client, **options)
 
     def close(self) -> None:
-        """Close all gRPC channels.
+        """Close all gRPC channels, and stop using the credential.
 
         Later calls raise PoolClosed. A write that is still in progress raises CallIndefinite, because it may
         or may not have taken effect.
@@ -146,8 +145,11 @@ class Pool(Methods):
             return
         with self._lock:
             self._closed = True
+        self._balancer.queues.close()
         for channel in self._channels:
             channel.close()
+        if self._tokens and self._tokens.close():
+            self._tokens.join()
 
     def __enter__(self) -> Self:
         return self
@@ -178,7 +180,9 @@ class Pool(Methods):
         try:
             yield from stream
         except grpc.RpcError as error:
-            raise for_read(from_rpc(error)) from None
+            failure = for_read(from_rpc(error))
+            self._record_error(failure)
+            raise failure from None
         finally:
             # If the caller stops iterating early, this frees the partition's thread at once.
             stream.cancel()
@@ -191,28 +195,27 @@ class Pool(Methods):
         if self._pinned is not None:
             return self._once(call, self._pinned, total)
         self._check_process()
-        streamed = self._is_streamed(call)
-        call_queue = self._queues.select(call, streamed=streamed)
         now = real_clock.monotonic()
-        ticket = Ticket(now, now + total)
-        failure = ""
+        deadline = now + total
+        events: _Events = queue.SimpleQueue()
+        hedged_call = HedgedCall(
+            self._balancer, call, deadline, partial(events.put, None), streamed=self._is_streamed(call)
+        )
         try:
-            if not call_queue.try_start(ticket):
-                _wait_for_slot(call_queue, ticket)
+            hedged_call.start(now)
+            if hedged_call.is_queued:
+                _next_event(events, total)
             if self._tokens:
-                self._wait_for_token(ticket.deadline - real_clock.monotonic())
-            return self._fail_over(call, ticket.deadline, streamed=streamed)
-        except BaseException as error:
-            failure = type(error).__name__
+                self._wait_for_token(deadline - real_clock.monotonic())
+            return self._fail_over(call, hedged_call, events)
+        except MHSMError as error:
             self._record_error(error)
             raise
         finally:
-            call_queue.leave(ticket, real_clock.monotonic(), failure)
+            hedged_call.close(real_clock.monotonic())
 
-    def _fail_over(self, call: Call[T], deadline: float, *, streamed: bool) -> T:
-        hedged_call = HedgedCall(self._balancer, call, deadline)
+    def _fail_over(self, call: Call[T], hedged_call: HedgedCall, events: _Events) -> T:
         pending: dict[int, Any] = {}
-        completed: queue.SimpleQueue[int] = queue.SimpleQueue()
         try:
             while True:
                 step = hedged_call.next(real_clock.monotonic())
@@ -223,14 +226,15 @@ class Pool(Methods):
                     if isinstance(step, Send):
                         index = step.index
                         if hedged_call.allows_parallel:
-                            pending[index] = self._begin(call, step, completed.put)
+                            pending[index] = self._begin(call, step, events.put)
                             continue
-                        result = self._attempt(call, index, step.seconds, streamed=streamed)
+                        result = self._attempt(call, index, step.seconds, streamed=hedged_call.streamed)
                     else:
-                        index = completed.get(timeout=step)
+                        completed = _next_event(events, step)
+                        if completed is None:
+                            continue
+                        index = completed
                         result = self._receive(call, pending.pop(index).result)
-                except queue.Empty:
-                    continue
                 except MHSMError as error:
                     hedged_call.record_failure(index, error, real_clock.monotonic())
                 else:
@@ -268,7 +272,7 @@ class Pool(Methods):
         if not (self._tokens and (request := self._tokens.pending())):
             return seconds
         deadline = real_clock.monotonic() + seconds
-        futures.wait([request], min(seconds, threading.TIMEOUT_MAX))
+        futures.wait([request], min(self._tokens.wait_seconds(seconds), threading.TIMEOUT_MAX))
         self._tokens.require_token(request)
         return deadline - real_clock.monotonic()
 
@@ -329,7 +333,7 @@ class Pool(Methods):
     def _metadata(self) -> Metadata:
         return self._tokens.metadata() if self._tokens else None
 
-    def _record_error(self, error: BaseException) -> None:
+    def _record_error(self, error: MHSMError) -> None:
         if self._tokens and isinstance(error, Unauthenticated):
             self._tokens.record_rejection()
 
@@ -373,9 +377,8 @@ class Pool(Methods):
         check.add_done_callback(end)
 
 
-def _wait_for_slot(call_queue: CallQueue, ticket: Ticket) -> None:
-    woken = threading.Lock()  # cheaper than an Event
-    woken.acquire()
-    if not call_queue.try_start(ticket, woken.release):
-        woken.acquire(timeout=min(max(0.0, ticket.deadline - real_clock.monotonic()), threading.TIMEOUT_MAX))
-    call_queue.require_started(ticket)
+def _next_event(events: _Events, seconds: float) -> int | None:
+    try:
+        return events.get(timeout=min(max(0.0, seconds), threading.TIMEOUT_MAX))
+    except queue.Empty:
+        return None

@@ -17,22 +17,25 @@ from dataclasses import dataclass, field
 from hsm_pool.client.errors import CallIndefinite, CallRefused, PoolUnreachable
 from hsm_pool.errors import (
     AvailabilityError,
+    CourierUnavailable,
+    ExternalKeyManagerUnavailable,
+    FaultInjected,
     InternalError,
     MHSMError,
     NotActivated,
     Overloaded,
     PoolLocked,
     VersionUnreadable,
+    WriteNotVerified,
 )
 
 _FIRST_BACKOFF_SECONDS = 0.01
 _LAST_BACKOFF_SECONDS = 0.5
+_SHARED_BACKOFF_SECONDS_MAX = 1.0
 _RETRY_ROUNDS_MAX = 4
 """The retry delay that a server requests (RetryInfo) is multiplied by the number of rounds through all
 partitions so far, up to this maximum.
 """
-RETRY_CREDIT_MAX = 100.0
-RETRIED_FRACTION = 0.1
 STAYS_MAX = 15
 """The maximum number of consecutive streamed calls that are sent to the same partition as the previous call,
 before round-robin selection moves on.
@@ -41,10 +44,37 @@ UNHEALTHY_SECONDS = 1.0
 """The interval between health checks of an unresponsive partition. Until a check succeeds, calls try that
 partition last.
 """
+_ERRORS_OF_ONE_CALL = (
+    CourierUnavailable,
+    ExternalKeyManagerUnavailable,
+    FaultInjected,
+    InternalError,
+    Overloaded,
+    WriteNotVerified,
+)
 
 
 def retriable(error: MHSMError) -> bool:
     return isinstance(error, AvailabilityError | CallIndefinite | PoolUnreachable | InternalError)
+
+
+def indicates_unhealthy_partition(error: MHSMError) -> bool:
+    """Return whether calls for other objects would probably fail at the same partition too."""
+    return retriable(error) and not isinstance(error, _ERRORS_OF_ONE_CALL)
+
+
+def backoff_seconds(rounds: int) -> float:
+    """Return the pause after a number of failed rounds."""
+    return _with_jitter(min(_LAST_BACKOFF_SECONDS, _FIRST_BACKOFF_SECONDS * 2.0 ** min(rounds, 10)))
+
+
+def shared_backoff_seconds(waiting_calls: int) -> float:
+    """Return the minimum pause while calls take turns to retry, so that each has failed only a few rounds."""
+    return _with_jitter(min(_SHARED_BACKOFF_SECONDS_MAX, _FIRST_BACKOFF_SECONDS * waiting_calls))
+
+
+def _with_jitter(seconds: float) -> float:
+    return seconds * (0.5 + random.random() / 2)  # noqa: S311
 
 
 @dataclass(slots=True)
@@ -112,34 +142,12 @@ class RetryCounts:
 
 
 @dataclass(slots=True)
-class RetryBudget:
-    """Limits the fast retries of all calls of a client. Not thread-safe.
-
-    Failing over to a partition that a call has not tried is free. Another round after a short backoff costs
-    one credit. Without credit, the call waits for the longest backoff; it does not fail.
-    """
-
-    _credit: float = RETRY_CREDIT_MAX
-
-    def record_success(self) -> None:
-        self._credit = min(RETRY_CREDIT_MAX, self._credit + RETRIED_FRACTION)
-
-    def spend(self) -> bool:
-        """Spend one credit. Return False if none is available."""
-        if self._credit < 1.0:
-            return False
-        self._credit -= 1.0
-        return True
-
-
-@dataclass(slots=True)
 class Attempts:
     """The retry state of one call."""
 
     deadline: float
     mutation: bool
     counts: RetryCounts = field(default_factory=RetryCounts)
-    budget: RetryBudget = field(default_factory=RetryBudget)
     tried: set[int] = field(default_factory=set)
     count: int = 0
     indefinite: MHSMError | None = None
@@ -201,17 +209,18 @@ class Attempts:
                 raise self.open_outcome or next(iter(self._unreadable.values()))
             pause = self._end_round(partitions)
         if now + pause >= self.deadline:
-            raise self.indefinite or self._majority_error(partitions) or self._last_response or error
+            raise self.timeout_error(partitions, error)
         return pause
+
+    def timeout_error(self, partitions: int, last_error: MHSMError) -> MHSMError:
+        """Return the error for a call that has no time for another attempt."""
+        return self.indefinite or self._majority_error(partitions) or self._last_response or last_error
 
     def _end_round(self, partitions: int) -> float:
         """Return the seconds to wait before the partitions are tried again."""
         self.tried.clear()
         rounds = self.count // max(1, partitions)
-        limit = min(_LAST_BACKOFF_SECONDS, _FIRST_BACKOFF_SECONDS * 2.0 ** min(rounds, 10))
-        if limit < _LAST_BACKOFF_SECONDS and not self.budget.spend():
-            limit = _LAST_BACKOFF_SECONDS
-        pause = limit * (0.5 + random.random() / 2)  # noqa: S311 - jitter
+        pause = backoff_seconds(rounds)
         if self._retry_seconds:
             # Wait longer in later rounds, so that repeatedly throttled clients do not add load.
             requested = self._retry_seconds * min(rounds, _RETRY_ROUNDS_MAX)

@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import inspect
+import json
 import math
 import threading
-from collections.abc import Awaitable
 from concurrent.futures import Future
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from hsm_pool.client import real_clock
+from hsm_pool.client.errors import PoolClosed
 from hsm_pool.errors import Unauthenticated
 
 if TYPE_CHECKING:
-    from asyncio import AbstractEventLoop
+    from asyncio import AbstractEventLoop, Task
 
 DEFAULT_SCOPE: Final = "https://managedhsm.azure.net/.default"
 _RENEW_BEFORE_SECONDS: Final = 300.0
@@ -21,35 +23,69 @@ _INTERVAL_SECONDS_MIN: Final = 1.0
 """The minimum time between two requests to the credential."""
 _REQUEST_SECONDS_MAX: Final = 60.0
 """The time after which a request to the credential is abandoned, so that another can start."""
+_REPLACEMENT_SECONDS_MAX: Final = 2.0
+"""How long calls wait for the replacement of a rejected token, before they try that token again."""
+_CHALLENGE_INTERVAL_SECONDS: Final = 10.0
+"""The minimum time between two requests that bypass the credential's cache."""
+_CLOSE_SECONDS_MAX: Final = 5.0
 
 Metadata = tuple[tuple[str, str], ...] | None
 
 
-class Credential(Protocol):
+class TokenCredential(Protocol):
     """Azure's ``TokenCredential`` or ``AsyncTokenCredential``."""
 
     def get_token(self, scope: str, /) -> Any:
         """Return an object with ``token`` and ``expires_on`` (Unix seconds), or an awaitable of one."""
 
 
+class SupportsTokenInfo(Protocol):
+    """Azure's ``SupportsTokenInfo`` or ``AsyncSupportsTokenInfo``."""
+
+    def get_token_info(self, scope: str, /, *, options: Any = None) -> Any:
+        """Return the same as ``get_token``, with an optional ``refresh_on`` (Unix seconds)."""
+
+
+Credential = TokenCredential | SupportsTokenInfo
+
+
+def is_asynchronous(credential: Credential) -> bool:
+    return inspect.iscoroutinefunction(getattr(credential, _method_name(credential)))
+
+
+def _method_name(credential: Credential) -> str:
+    has_get_token = callable(getattr(credential, "get_token", None))
+    # The static lookup ignores the attributes that a mock creates on demand.
+    if has_get_token and inspect.getattr_static(credential, "get_token_info", None) is None:
+        return "get_token"
+    if not callable(getattr(credential, "get_token_info", None)):
+        raise TypeError("credential must have a get_token or get_token_info method; pass a string as token=")
+    return "get_token_info"
+
+
 class TokenCache:
-    """The current token of one client. Thread-safe; no method blocks.
+    """The current token of one client. Thread-safe; only :meth:`join` blocks.
 
     The credential is called on a separate thread. If it returns an awaitable, that runs in ``loop``.
     """
 
     def __init__(self, credential: Credential, scope: str) -> None:
-        if not callable(getattr(credential, "get_token", None)):
-            raise TypeError("credential must have a get_token method; pass a string as token=")
         self.loop: AbstractEventLoop | None = None
         self._credential = credential
+        self._method_name = _method_name(credential)
         self._scope = scope
         self._lock = threading.Lock()
         self._metadata: Metadata = None
+        self._is_rejected = False
+        self._is_closed = False
         self._error: Exception | None = None
         self._request: Future[None] | None = None
+        self._thread: threading.Thread | None = None
+        self._task: Task[Any] | None = None
         # Unix times, because a token also expires while the machine is suspended.
+        self._requested_at = -math.inf
         self._received_at = -math.inf
+        self._challenged_at = -math.inf
         self._renew_at = -math.inf
         self._expires_at = -math.inf
 
@@ -64,10 +100,21 @@ class TokenCache:
         with self._lock:
             now = real_clock.time()
             self._renew_if_due(now)
-            return None if now < self._expires_at else self._request
+            return None if now < self._expires_at and not self._is_rejected else self._request
+
+    def wait_seconds(self, seconds: float) -> float:
+        """Return how long a call with ``seconds`` left may wait for the result of :meth:`pending`."""
+        now = real_clock.time()
+        if now >= self._expires_at:
+            return seconds
+        return max(0.0, min(seconds / 2, self._requested_at + _REPLACEMENT_SECONDS_MAX - now))
 
     def require_token(self, request: Future[None]) -> None:
-        """Raise Unauthenticated if ``request`` has failed or is still in progress."""
+        """Raise Unauthenticated if the token has expired, and ``request`` has not replaced it."""
+        if self._is_closed:
+            raise PoolClosed
+        if real_clock.time() < self._expires_at:
+            return
         if not request.done():
             raise Unauthenticated("the credential returned no token within the timeout; nothing was sent")
         if error := self._error:
@@ -76,50 +123,101 @@ class TokenCache:
             raise Unauthenticated(message) from error
 
     def record_rejection(self) -> None:
-        """Treat the token as expired, because the pool has rejected it."""
+        """Request a replacement for the token. It stays in use until then: the rejection may be temporary."""
         with self._lock:
-            self._expires_at = min(self._expires_at, self._received_at + _INTERVAL_SECONDS_MIN)
+            self._is_rejected = True
             if self._request and self._request.done():
                 self._renew_at = min(self._renew_at, self._received_at + _INTERVAL_SECONDS_MIN)
 
+    def close(self) -> bool:
+        """Stop using the credential, and end all waits. Return whether there is a request to :meth:`join`.
+
+        If ``loop`` is running, call this in its thread.
+        """
+        with self._lock:
+            self._is_closed = True
+            if self._request and not self._request.done():
+                self._request.set_result(None)
+        if self._task and not self._task.get_loop().is_closed():
+            self._task.cancel()
+        return self._thread is not None and self._thread.is_alive()
+
+    def join(self) -> None:
+        """Wait briefly for the last request to end. A synchronous credential cannot be interrupted."""
+        if self._thread:
+            self._thread.join(_CLOSE_SECONDS_MAX)
+
     def _renew_if_due(self, now: float) -> None:
-        if now < self._renew_at:
+        if now < self._renew_at or self._is_closed:
             return
         request: Future[None] = Future()
         request.set_running_or_notify_cancel()  # so that one waiter cannot cancel it for the others
-        threading.Thread(target=self._renew, args=(request,), name="token-renewal", daemon=True).start()
+        self._thread = threading.Thread(
+            target=self._renew, args=(request,), name="token-renewal", daemon=True
+        )
+        self._thread.start()
         self._request = request
+        self._requested_at = now
         self._renew_at = now + _REQUEST_SECONDS_MAX
 
     def _renew(self, request: Future[None]) -> None:
         error = None
+        refresh_at = None
         try:
-            token = self._get_token()
+            token = self._get_new_token()
             metadata = _authorization(token.token)
             expires_at = float(token.expires_on)
+            if self._method_name == "get_token_info" and getattr(token, "refresh_on", None):
+                refresh_at = min(float(token.refresh_on), expires_at)
         except Exception as failure:  # noqa: BLE001 - raised by the calls that need the token
             error = failure
         with self._lock:
             now = real_clock.time()
             self._received_at = now
             self._error = error
+            self._is_rejected = False
             if error is None:
                 self._metadata = metadata
                 # The pool decides about a token that seems expired already, because the clocks may differ.
                 self._expires_at = max(expires_at, now + _INTERVAL_SECONDS_MIN)
-            left = self._expires_at - now
-            self._renew_at = now + max(left - _RENEW_BEFORE_SECONDS, left / 2, _INTERVAL_SECONDS_MIN)
-        request.set_result(None)
+            if refresh_at is None:
+                refresh_at = max(self._expires_at - _RENEW_BEFORE_SECONDS, (now + self._expires_at) / 2)
+            self._renew_at = max(refresh_at, now + _INTERVAL_SECONDS_MIN)
+            if not request.done():
+                request.set_result(None)
 
-    def _get_token(self) -> Any:
-        token = self._credential.get_token(self._scope)
+    def _get_new_token(self) -> Any:
+        if self._method_name == "get_token":
+            return self._call_credential()
+        token = self._call_credential(options={})
+        now = real_clock.time()
+        is_rejected = self._is_rejected and _authorization(token.token) == self._metadata
+        if is_rejected and now >= self._challenged_at + _CHALLENGE_INTERVAL_SECONDS:
+            self._challenged_at = now
+            # azure-identity bypasses its cache only for a claims challenge. This one is what Entra ID's
+            # continuous access evaluation sends for a revoked token. Some credentials do not support any.
+            claims = {"access_token": {"nbf": {"essential": True, "value": str(int(self._received_at))}}}
+            with suppress(Exception):
+                return self._call_credential(options={"claims": json.dumps(claims)})
+        return token
+
+    def _call_credential(self, **arguments: Any) -> Any:
+        if self._is_closed:
+            raise PoolClosed
+        token = getattr(self._credential, self._method_name)(self._scope, **arguments)
         if not inspect.isawaitable(token):
             return token
         if self.loop is None:
             raise TypeError("an asynchronous credential needs AsyncPool")
         import asyncio  # not at start-up, which every command pays for
 
-        result = asyncio.run_coroutine_threadsafe(_await(token), self.loop)
+        async def run_until_closed() -> Any:
+            self._task = asyncio.ensure_future(token)
+            if self._is_closed:
+                self._task.cancel()
+            return await self._task
+
+        result = asyncio.run_coroutine_threadsafe(run_until_closed(), self.loop)
         try:
             return result.result(_REQUEST_SECONDS_MAX)
         finally:
@@ -131,7 +229,3 @@ def _authorization(token: str) -> Metadata:
     if not (token.isascii() and token.isprintable()):
         raise ValueError("the token must contain only printable ASCII characters")
     return (("authorization", "Bearer " + token),)
-
-
-async def _await(token: Awaitable[Any]) -> Any:
-    return await token

@@ -1,20 +1,18 @@
-"""The queue and the retry budget: on a simulated clock, and in both clients."""
+"""The queue: on a simulated clock, and in both clients."""
 
 from __future__ import annotations
 
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from functools import partial
 
 import pytest
 
 from hsm_pool import limits
-from hsm_pool.client import call_queue, calls
+from hsm_pool.client import call_queue
 from hsm_pool.client.aio import AsyncPool
 from hsm_pool.client.call_queue import IN_FLIGHT_MAX, CallQueue, Ticket
-from hsm_pool.client.errors import NoResponse, PoolClosed, PoolUnreachable
-from hsm_pool.client.hedged_call import Balancer, HedgedCall, Send
+from hsm_pool.client.errors import NoResponse, PoolClosed
 from hsm_pool.client.pool import Pool
 from hsm_pool.client.retry import RetryCounts
 from hsm_pool.errors import Overloaded
@@ -23,8 +21,9 @@ SIGN = ("keys/k", "RS256", bytes(32))
 
 
 def arrive(queue, woken, now=0.0, timeout=10.0):
-    ticket = Ticket(now, now + timeout)
-    if queue.try_start(ticket, partial(woken.append, ticket)):
+    ticket = Ticket(("target",), "", now + timeout, lambda: woken.append(ticket))
+    queue.join(ticket, now)
+    if ticket.started_at is not None:
         woken.append(ticket)
     return ticket
 
@@ -33,12 +32,12 @@ def test_calls_start_in_order_and_a_cancelled_one_is_skipped():
     queue = CallQueue("operations", 2)
     woken = []
     tickets = [arrive(queue, woken) for _ in range(6)]
-    queue.leave(tickets.pop(3), 0.0, "CancelledError")
+    queue.leave(tickets.pop(3), 0.0)
     for number, ticket in enumerate(tickets):
         assert woken == tickets[: number + 2]
-        queue.require_started(ticket)
-        queue.leave(ticket, 0.1)
-    assert queue.in_flight == 0
+        assert ticket.started_at is not None
+        queue.leave(ticket, 0.1, "")
+    assert not queue.is_in_use
 
 
 def test_under_sustained_overload_every_call_that_is_sent_finishes_in_time():
@@ -53,7 +52,7 @@ def test_under_sustained_overload_every_call_that_is_sent_finishes_in_time():
             assert now <= running.deadline
             finished += 1
             woken.clear()
-            queue.leave(running, now)
+            queue.leave(running, now, "")
     assert finished == 250
 
 
@@ -61,36 +60,19 @@ def test_a_call_that_was_not_sent_names_the_overload_and_the_previous_failure():
     queue = CallQueue("writes", 1)
     first, second = (arrive(queue, []) for _ in range(2))
     queue.leave(first, 10.0, "PoolUnreachable")
+    assert second.is_rejected
     with pytest.raises(Overloaded, match=r"overloaded.*not sent.*PoolUnreachable") as raised:
-        queue.require_started(second)
+        raise queue.not_sent_error(second)
     assert raised.value.definite
     assert raised.value.metadata == {"client_queue": "writes"}
-    assert queue.try_start(Ticket(10.0, 20.0))
+    assert arrive(queue, [], 10.0).started_at == 10.0
 
 
 def test_the_limits_fit_one_partition():
-    assert IN_FLIGHT_MAX["operations"] <= limits.OPERATIONS_WAITING_MAX
-    assert IN_FLIGHT_MAX["writes"] <= limits.MUTATIONS_RUNNING_MAX * 3 // 4 + limits.MUTATIONS_WAITING_MAX
-    assert IN_FLIGHT_MAX["slow writes"] <= limits.RSA_KEYS_WAITING_MAX
-
-
-def test_fast_retries_have_a_budget_that_successes_refill():
-    balancer = Balancer(3)
-    call = calls.sign_batch("keys/k", "RS256", [bytes(32)])
-
-    def retries_fast():
-        hedged = HedgedCall(balancer, call, 10.0)
-        for _ in range(3):
-            step = hedged.next(0.0)
-            assert isinstance(step, Send), "failover needs no credit"
-            hedged.record_failure(step.index, PoolUnreachable("down"), 0.0)
-        return hedged.next(0.0) < 0.25
-
-    assert sum(retries_fast() for _ in range(1000)) == 100
-    for _ in range(55):
-        hedged = HedgedCall(balancer, call, 10.0)
-        hedged.record_response(hedged.next(0.0).index, 0.0)
-    assert sum(retries_fast() for _ in range(1000)) == 5
+    slots = {name: limit + limit // 4 for name, limit in IN_FLIGHT_MAX.items()}
+    assert slots["operations"] <= limits.OPERATIONS_WAITING_MAX
+    assert slots["writes"] <= limits.MUTATIONS_RUNNING_MAX * 3 // 4 + limits.MUTATIONS_WAITING_MAX
+    assert slots["slow writes"] <= limits.RSA_KEYS_RUNNING_MAX + limits.RSA_KEYS_WAITING_MAX
 
 
 @pytest.mark.usefixtures("long_timeouts")

@@ -13,7 +13,7 @@ from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
 import pytest
-from azure.core.credentials import AccessToken
+from azure.core.credentials import AccessToken, AccessTokenInfo
 
 from hsm_pool.client import token_cache
 from hsm_pool.client.aio import AsyncPool
@@ -162,6 +162,49 @@ def test_a_rejected_token_is_replaced_at_most_once_a_second(clock):
         cache.record_rejection()
 
 
+def test_a_rejected_token_stays_in_use_while_the_credential_fails(clock):
+    results = [AccessToken("old", 3600), OSError(), AccessToken("new", 3600)]
+    cache = TokenCache(Mock(get_token=Mock(side_effect=results)), "scope")
+    for clock.return_value, expected in ((0, "old"), (1, "old"), (2, "new")):
+        assert token_of(cache) == expected
+        cache.record_rejection()
+
+
+@pytest.mark.parametrize("supports_claims", [True, False])
+def test_a_rejected_token_is_evicted_from_the_cache_of_the_credential(clock, supports_claims):
+    challenges = []
+
+    def get_token_info(_, options):
+        if options:
+            challenges.append(clock())
+            assert supports_claims
+        return AccessTokenInfo("new" if supports_claims and challenges else "cached", 3600)
+
+    cache = TokenCache(SimpleNamespace(get_token_info=get_token_info), "scope")
+    for clock.return_value in range(13):
+        if token_of(cache) == "cached":
+            cache.record_rejection()
+    assert challenges == ([1] if supports_claims else [1, 11])
+
+
+@pytest.mark.parametrize("others", [{}, {"get_token": Mock()}])
+def test_get_token_info_is_preferred_and_its_refresh_time_is_obeyed(clock, others):
+    get_token_info = Mock(
+        side_effect=[AccessTokenInfo("old", 3600, refresh_on=60), AccessTokenInfo("new", 7200)]
+    )
+    cache = TokenCache(SimpleNamespace(get_token_info=get_token_info, **others), "scope")
+    for clock.return_value, requests in ((0, 1), (59, 1), (60, 2)):
+        cache.metadata()
+        cache.join()
+        assert get_token_info.call_count == requests
+    assert token_of(cache) == "new"
+    cache.close()
+    clock.return_value = 7200
+    with pytest.raises(PoolClosed):
+        token_of(cache)
+    assert get_token_info.call_count == 2
+
+
 @pytest.fixture
 def connection(servers):
     entries = [dataclasses.replace(one, token_endpoint=one.endpoint) for one in servers.connection.partitions]
@@ -176,6 +219,38 @@ def test_a_blocked_credential_blocks_neither_the_loop_nor_the_timeout(
     call = open_client(connection, credential=credential, timeout_seconds=0.05, partition=partition)
     with pytest.raises(Unauthenticated, match="within the timeout"):
         call("random_bytes", 4)
+    servers.partitions[0].release.set()
+
+
+@pytest.mark.parametrize("is_asynchronous", [True, False])
+def test_closing_ends_the_use_of_the_credential_and_the_calls_that_wait_for_it(connection, is_asynchronous):
+    entered = threading.Event()
+    call_ended = threading.Event()
+    left = threading.Event()
+
+    def get_token(_):
+        entered.set()
+        assert call_ended.wait(60)
+        left.set()
+
+    async def await_token(_):
+        entered.set()
+        try:
+            await asyncio.Event().wait()
+        finally:
+            left.set()
+
+    async def run():
+        credential = SimpleNamespace(get_token=await_token if is_asynchronous else get_token)
+        async with AsyncPool(connection, credential=credential, timeout_seconds=600) as pool:
+            call = asyncio.create_task(pool.random_bytes(4))
+            call.add_done_callback(lambda _: call_ended.set())
+            assert await asyncio.to_thread(entered.wait, 60)
+        assert left.is_set()
+        with pytest.raises(PoolClosed):
+            await call
+
+    asyncio.run(run())
 
 
 @pytest.mark.parametrize(

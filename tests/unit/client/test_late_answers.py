@@ -192,7 +192,14 @@ class Simulated:
 
     def call(self, call: calls.Call[Any], respond: Callable[[int], float | errors.MHSMError]) -> None:
         """Make a call; ``respond`` returns a partition's latency or its immediate error."""
-        hedged_call = HedgedCall(self.balancer, call, self.now + 20)
+        hedged_call = HedgedCall(self.balancer, call, self.now + 20, lambda: None)
+        try:
+            hedged_call.start(self.now)
+            self._fail_over(hedged_call, respond)
+        finally:
+            hedged_call.close(self.now)
+
+    def _fail_over(self, hedged_call: HedgedCall, respond: Callable[[int], float | errors.MHSMError]) -> None:
         in_flight: dict[int, float] = {}
         while True:
             step = hedged_call.next(self.now)
