@@ -143,7 +143,10 @@ def _load_settings(settings_file: Path | None, data_directory: Path | None) -> F
         return load(path)
     except (FileNotFoundError, NotADirectoryError):
         if (path.parent.parent / "pool.json").is_file():
-            fail("the controller runs on the pool's first machine", "run this command on that machine")
+            fail(
+                "the controller runs on the pool's first machine",
+                "run this command on that machine, or with a copy of its fabric directory",
+            )
         fail(f"{path} does not exist: the pool is not running", "mhsm up", EXIT_UNREACHABLE)
     except OSError as error:
         fail(f"{path}: {error.strerror}", "check the permissions of the settings file")

@@ -212,6 +212,13 @@ class Connection:
         return "administrator" not in self.clients
 
     @property
+    def issuer_urls(self) -> list[str]:
+        """The URL of each machine's development token issuer. Pools that 1.4 created have only the first."""
+        if self.token_issuer is None:
+            return []
+        return list(self.token_issuer.get("urls") or [self.token_issuer["issuer"]])
+
+    @property
     def observer(self) -> str:
         """The name of the client certificate to authenticate with when querying the partitions' status."""
         return next(iter(self.clients)) if self.is_machine_directory else "administrator"

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import json
 import urllib.error
-import urllib.request
 from collections.abc import Mapping, Sequence
+from http import HTTPStatus
+from http.client import HTTPException
 from typing import Any
 
 from hsm_pool.client import principal_names
@@ -24,6 +25,10 @@ _BYTES_MAX = 32 * 1024 * 1024
 
 class NoIssuer(Exception):
     """The pool has no built-in token issuer, or the request to it failed."""
+
+
+class AdministratorDenied(NoIssuer):
+    """The issuer rejects the administrator's certificate. A retry does not help."""
 
 
 class UnknownIdentity(Exception):
@@ -45,8 +50,13 @@ def development_token(connection: Connection, name: str, groups: Sequence[str] =
 
 
 def set_token_lifetime(connection: Connection, seconds: int) -> None:
-    """Set the lifetime of new access tokens, at most an hour, until the pool restarts. Raises NoIssuer."""
-    _post(connection, "/token-lifetime", {"seconds": seconds})
+    """Set the lifetime of new access tokens, at most an hour, at every issuer until it restarts.
+
+    Raises:
+        NoIssuer: An issuer has not applied the lifetime. Those before it have.
+    """
+    for url in _issuer_urls(connection):
+        _post(connection, "/token-lifetime", {"seconds": seconds}, only=url)
 
 
 def principal_credentials(connection: Connection, name: str) -> dict[str, Any]:
@@ -123,23 +133,43 @@ def development_attestation(
     return _post(connection, "/attestation/token", request)
 
 
-def _post(
-    connection: Connection, path: str, content: dict[str, Any], seconds: float = _TIMEOUT_SECONDS
-) -> dict[str, Any]:
+def _issuer_urls(connection: Connection) -> list[str]:
     if connection.is_machine_directory:
         raise NotAClientDirectory
     if connection.token_issuer is None:
         raise NoIssuer("this pool has no built-in token issuer or attestation authority")
+    return connection.issuer_urls
+
+
+def _post(
+    connection: Connection,
+    path: str,
+    content: dict[str, Any],
+    seconds: float = _TIMEOUT_SECONDS,
+    only: str = "",
+) -> dict[str, Any]:
+    """Send a request to the first issuer that is available, or ``only`` to the one with that URL."""
+    urls = [only] if only else _issuer_urls(connection)
     administrator = connection.clients["administrator"]
     ca_file = connection.client_ca_file
     identity = Identity(administrator.certificate_file, administrator.key_file, ca_file)
-    url = connection.token_issuer["issuer"] + path
-    request = urllib.request.Request(url, json.dumps(content).encode())  # noqa: S310
-    try:
-        with issuer_server.opener(ca_file, identity).open(request, timeout=seconds) as response:
-            result: dict[str, Any] = json.loads(response.read(_BYTES_MAX))
-    except urllib.error.HTTPError as error:
-        raise NoIssuer(f"the cloud process rejected the request (HTTP {error.code})") from None
-    except (OSError, ValueError):
-        raise NoIssuer("the cloud process did not respond") from None
-    return result
+    problem = "the cloud process did not respond"
+    for url in urls:
+        try:
+            opener = issuer_server.opener(ca_file, identity, failover=len(urls) > 1)
+            with opener.open(url + path, json.dumps(content).encode(), timeout=seconds) as response:
+                result: dict[str, Any] = json.loads(response.read(_BYTES_MAX))
+                return result
+        except urllib.error.HTTPError as error:
+            error.close()
+            problem = f"the cloud process rejected the request (HTTP {error.code})"
+            if error.code == HTTPStatus.FORBIDDEN:
+                raise AdministratorDenied(
+                    f"{problem}: the caller must be client/administrator, with a role that can assign roles"
+                ) from None
+            if error.code != HTTPStatus.SERVICE_UNAVAILABLE:
+                break
+            problem += ": no partition is serving, so it cannot check the administrator's role"
+        except (OSError, HTTPException, ValueError):
+            continue
+    raise NoIssuer(problem)

@@ -31,7 +31,7 @@ class PersistentServer(BoundedServer):
 
     @contextmanager
     def idle(self, connection: socket.socket) -> Iterator[None]:
-        """Release the thread's turn while it waits for another request, which gets the same time limit."""
+        """Release the thread's turn while it waits, as for another request. The time limit then restarts."""
         _, seconds = self.running.pop(connection)
         timeout = connection.gettimeout()
         connection.settimeout(_IDLE_SECONDS)

@@ -1,12 +1,13 @@
 """The cloud process and its token issuer: ``python -m hsm_pool.identity.issuer --settings FILE``.
 
-The process runs on the pool's first machine. The issuer stands in for Microsoft Entra ID and publishes its
-key set. The signing keys are stored in the process's directory, so tokens stay valid when the pool restarts.
+The issuer stands in for Microsoft Entra ID and publishes its key set. The signing keys are stored in the
+process's directory, so tokens stay valid when the pool restarts. Each machine of a pool runs one issuer, and
+all have the same keys and client secret.
 
-A caller with the administrator's client certificate can get a token for any name. Azure's clients use the
-client credentials flow (RFC 6749, 4.4). In that flow, the built-in development client authenticates with its
-secret. Any other client sends an existing token as a client assertion (RFC 7523), and receives a new token
-with the same expiry.
+The administrator's client certificate can get a token for any name, while it may assign roles. Azure's
+clients use the client credentials flow (RFC 6749, 4.4). In that flow, the built-in development client
+authenticates with its secret. Any other client sends an existing token as a client assertion (RFC 7523), and
+receives a new token with the same expiry.
 
 This process also runs the development attestation authority, and the service that copies backups to Azure
 Blob Storage. If it is started with ``--cloud``, the same port also serves the APIs of
@@ -48,15 +49,17 @@ from hsm_pool import limits
 from hsm_pool.client import development_client
 from hsm_pool.client.development_client import object_id
 from hsm_pool.cloud import internal_errors
-from hsm_pool.cloud.api import RUN_PATHS, CloudApi, CloudHandler
+from hsm_pool.cloud.api import NOTICE_PATHS, RUN_PATHS, CloudApi, CloudHandler
 from hsm_pool.cloud.messages import Request
 from hsm_pool.cloud.persistent_connections import PersistentHandler, PersistentServer
 from hsm_pool.cloud.settings import API_CERTIFICATE
 from hsm_pool.common import azure_hosts, development_authority, logs, open_files
 from hsm_pool.common import settings as settings_module
+from hsm_pool.common.administrator_role import PRINCIPAL, RoleState
 from hsm_pool.common.backup_job import JOBS_PATH, OVERLAP_HEADER
 from hsm_pool.common.settings import REQUESTED_RESOURCE_CLAIM, TokenIssuerSettings, listened_on
 from hsm_pool.identity import attestation_authority, azure_directory
+from hsm_pool.identity.administrator_check import AdministratorCheck
 from hsm_pool.identity.attestation_authority import AttestationAuthority
 from hsm_pool.identity.backup_courier import DOWNLOADS, BackupCourier, JobOverlaps, Outcome, TooManyJobs
 from hsm_pool.identity.issuer_files import (
@@ -211,9 +214,15 @@ class _Server(PersistentServer):
     """
 
     def __init__(
-        self, issuer: Issuer, courier: BackupCourier, pool_url: str = "", cloud: CloudApi | None = None
+        self,
+        issuer: Issuer,
+        courier: BackupCourier,
+        check_administrator: AdministratorCheck,
+        pool_url: str = "",
+        cloud: CloudApi | None = None,
     ) -> None:
         self.cloud = cloud
+        self.check_administrator = check_administrator
         host, _, port = listened_on(issuer.settings.endpoint).rpartition(":")
         self.issuer, self.courier, self.pool_url = issuer, courier, pool_url
         connections_max = min(_CONNECTIONS_MAX, open_files.limit() // 6)
@@ -313,7 +322,7 @@ class _Handler(PersistentHandler):
         """Serve the discovery endpoints of :mod:`azure_directory`."""
         settings, pool_url = self.server.issuer.settings, self.server.pool_url
         url, host = settings.issuer, self.headers.get("Host", "")
-        if _FORWARDED_HOST.fullmatch(host):
+        if _FORWARDED_HOST.fullmatch(host) or host == settings.endpoint:
             url = f"https://{host}"
         found = azure_directory.build_document(self.path, url, settings.pool_id, KEYS_PATH, pool_url)
         self._send_json(404 if found is None else 200, found or {"error": "not_found"})
@@ -328,8 +337,7 @@ class _Handler(PersistentHandler):
         if self.path not in _ADMINISTRATOR_PATHS:
             self._describe()
             return
-        if not self._is_administrator():
-            self._send_json(403, {"error": "access_denied"})
+        if not self._admit_administrator():
             return
         if self.path in RUN_PATHS and self.server.cloud:
             response = self.server.cloud.handle(Request("POST", self.path, body=body), administrator=True)
@@ -417,8 +425,21 @@ class _Handler(PersistentHandler):
         (client_id,), (secret,) = form["client_id"], form["client_secret"]
         return client_id, secret
 
-    def _is_administrator(self) -> bool:
-        return self._identity() == "client/administrator"
+    def _admit_administrator(self) -> bool:
+        """Return whether the caller may use the administrator's paths. If not, send the error."""
+        state = RoleState.DENIED
+        if self._identity() == PRINCIPAL:
+            if self.path in NOTICE_PATHS:  # they grant nothing
+                return True
+            with self.server.idle(self.connection):  # a slow partition must not delay other sign-ins
+                state = self.server.check_administrator()
+        if state is RoleState.DENIED:
+            self._send_json(403, {"error": "access_denied"})
+            return False
+        if state is RoleState.UNKNOWN:
+            self._send_json(503, {"error": "temporarily_unavailable"}, [("Retry-After", "1")])
+            return False
+        return True
 
     def _is_partition(self) -> bool:
         return self._identity().startswith("partition/")
@@ -439,6 +460,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--settings", type=Path, required=True)
     parser.add_argument("--partition", action="append", default=[], help="a partition's token endpoint")
+    parser.add_argument("--rest", action="append", default=[], help="a partition's REST endpoint")
     parser.add_argument("--pool-url", default="", help="the URL of the pool's REST API")
     parser.add_argument("--cloud", action="store_true", help="also serve Azure's host names")
     parser.add_argument("--testing", action="store_true", help="follow the pool's resets")
@@ -475,7 +497,10 @@ def main() -> int:
     cloud = None
     if arguments.cloud:
         cloud = CloudApi(directory, settings, keys[0], arguments.pool_url, testing=arguments.testing)
-    server = _Server(issuer, BackupCourier(work), arguments.pool_url, cloud)
+    # A supervisor that still runs release 1.4 passes only the pool's URL.
+    endpoints = arguments.rest or [arguments.pool_url.removeprefix("https://")]
+    check = AdministratorCheck(endpoints, settings.identity.ca_file, arguments.first_pool, arguments.hsm_name)
+    server = _Server(issuer, BackupCourier(work), check, arguments.pool_url, cloud)
     thread = threading.Thread(target=server.serve_forever, name="cloud-listener")
     thread.start()
     signal.sigwait({signal.SIGTERM, signal.SIGINT})

@@ -50,7 +50,7 @@ from hsm_pool.node.etcd import etcd_binary, store_member
 from hsm_pool.node.files import damage, inventory, repair, table
 from hsm_pool.node.provisioning import ports
 from hsm_pool.node.provisioning.grpc_settings import grpc_settings, single_port_settings
-from hsm_pool.node.provisioning.machines import Machines, remote_entry
+from hsm_pool.node.provisioning.machines import ISSUER_URLS, REST_URL, Machines, remote_entry
 from hsm_pool.node.supervision import firmware_renewal, installation, ownership, region_state
 from hsm_pool.node.supervision import users as users_module
 from hsm_pool.node.supervision.admission_policy_spare import AdmissionPolicySpare
@@ -204,6 +204,9 @@ class Supervisor:
             for partition in self._entries():
                 if partition["token_endpoint"]:
                     command += ["--partition", partition["token_endpoint"]]
+            for partition in sorted(self._entries(), key=lambda entry: entry["index"] not in self._indexes):
+                if partition["rest_endpoint"]:  # this machine's partition first
+                    command += ["--rest", partition["rest_endpoint"]]
             if self._partitions[0].rest:
                 command += ["--pool-url", self._pool_url(self._partitions[0].rest)]
             if self._cloud:
@@ -509,6 +512,8 @@ class Supervisor:
         if tokens is None:
             return None
         issuer = {"issuer": tokens.issuer, "audience": tokens.audience}
+        if urls := self._pool.get(ISSUER_URLS):
+            issuer |= {"urls": urls, "local_url": urls[self._indexes[0]]}
         if self._cloud_process:
             return {**issuer, "process_id": self._cloud_process[0].process_id}
         # An extension uses the issuer of its primary, so it has no process of its own.
@@ -547,8 +552,8 @@ class Supervisor:
         return {"payment": payment}
 
     def _pool_url(self, rest: RestSettings) -> str:
-        """Return the URL of the port that all partitions share, or else of the port in ``rest``."""
-        return f"https://{(self._shared_port or rest).endpoint}"
+        """Return the URL of the name or port that all partitions share, or else of the port in ``rest``."""
+        return self._pool.get(REST_URL) or f"https://{(self._shared_port or rest).endpoint}"
 
     def _write_connection(self) -> bool:
         """Write connection.json and return whether that succeeded.

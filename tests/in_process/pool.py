@@ -112,6 +112,7 @@ class InProcessPool(PoolAccess):
         file = self.directory / "token-issuer/token-issuer.json"
         options = ["--settings", str(file), "--pool-url", self.connection.rest.url]
         options += [f"--partition={chosen.tokens.endpoint}" for chosen in self._settings]
+        options += [f"--rest={chosen.rest.endpoint}" for chosen in self._settings]
         return forked_cli.start_cloud_process(options)
 
     def _cloud_listens(self) -> bool:

@@ -13,7 +13,7 @@ from hsm_pool.cli.common.options import NEW_FILE, directory_options
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.client.connection import Connection, load_connection
-from hsm_pool.client.tokens import NoIssuer, development_token
+from hsm_pool.client.tokens import AdministratorDenied, NoIssuer, development_token
 from hsm_pool.errors import MHSMError
 
 _ROLES_SECONDS = 2.0
@@ -30,6 +30,8 @@ def token(name: str, groups: tuple[str, ...], output: Path, data_dir: Path, as_j
     try:
         connection = load_connection(data_dir)
         issued = development_token(connection, name, groups)
+    except AdministratorDenied as error:
+        fail(str(error), "mhsm help tokens")
     except NoIssuer as error:
         fail(str(error), "mhsm status", UNREACHABLE)
     write_new(output, issued["access_token"].encode())

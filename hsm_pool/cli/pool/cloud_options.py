@@ -175,7 +175,7 @@ def prepare_environment(
     The pool's cloud process may still be starting, because ``mhsm up`` waits only for the partitions. In that
     case, this function retries.
     """
-    from hsm_pool.client.tokens import NoIssuer, UnknownIdentity
+    from hsm_pool.client.tokens import AdministratorDenied, NoIssuer, UnknownIdentity
     from hsm_pool.cloud import environment
 
     deadline = time.monotonic() + limits.GATEWAY_CONNECT_SECONDS
@@ -188,6 +188,8 @@ def prepare_environment(
             if as_app:
                 fail(str(error), "mhsm run -- az resource list --output table\nmhsm help deployments")
             fail(str(error), "mhsm run -- az identity list\nmhsm help identities")
+        except AdministratorDenied as error:
+            fail(str(error), "mhsm help tokens")
         except NoIssuer as error:
             if time.monotonic() > deadline:
                 fail(str(error), "mhsm status", UNREACHABLE)

@@ -58,7 +58,11 @@ def machines_group() -> None:
     "--output-dir",
     help="Directory to create. It gets the subdirectories machine-0, machine-1, machine-2 and operator.",
 )
-@click.option("--name", default="", help="DNS name that resolves to all three machines, for REST clients.")
+@click.option(
+    "--name",
+    default="",
+    help="DNS name that resolves to all three machines or to a load balancer, for REST and sign-in.",
+)
 @click.option(
     "--first-port",
     type=click.IntRange(1024, FIRST_PORT_MAX),
@@ -75,8 +79,8 @@ def create(
 ) -> None:
     """Create the certificates and settings of a pool for three machines.
 
-    Each machine gets a data directory with only its own secrets. A fourth directory, named operator, holds
-    the client certificates for the pool's users. Nothing is started.
+    Each machine gets a data directory with the secrets of its node and of the token issuer. A fourth
+    directory, named operator, holds the client certificates for the pool's users. Nothing is started.
     """
     from hsm_pool.node.provisioning import layout  # slow: it imports the X.509 library
 

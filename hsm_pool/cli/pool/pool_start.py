@@ -239,7 +239,7 @@ class PoolStart:
         while connection := self._connection():
             urls = {}
             if connection.token_issuer and "cloud_process" in connection.failures:
-                urls["cloud_process"] = connection.token_issuer["issuer"]
+                urls["cloud_process"] = connection.token_issuer.get("local_url", connection.issuer_urls[0])
             if connection.gateway:
                 urls["gateway"] = connection.gateway.proxy_url
             silent = next((name for name, url in urls.items() if not accepts_connections(url)), None)

@@ -18,7 +18,7 @@ from hsm_pool.client.data_directory import (
     pool_settings,
 )
 from hsm_pool.common import spare_files
-from hsm_pool.node.files import checks, inventory, table
+from hsm_pool.node.files import checks, inventory, shared_files, table
 from hsm_pool.node.files.table import Kind, Recovery
 
 _NAMES_SHOWN: Final = 3
@@ -95,12 +95,17 @@ def find(directory: Path, pool: dict[str, Any], prefix: str = "") -> list[Damage
     if not local_nodes(pool):
         return []
     entries = inventory.read(directory)
-    expected = {*entries, *_expected(directory, pool)}
+    shared = pool.get(shared_files.POOL_FIELD, {})
+    expected = {*entries, *shared, *_expected(directory, pool)}
     patterns = [pattern for kind in table.KINDS if kind.check for pattern in kind.patterns]
     is_extension = table.is_extension(directory)
     found = []
     for name in sorted(expected.union(table.existing(directory, patterns))):
         if not name.startswith(prefix) or (is_extension and table.is_from_primary(name)):
+            continue
+        if name in shared:
+            if problem := shared_files.problem(directory / name, shared[name]):
+                found.append(Damage(directory, name, problem, shared_files.KIND, Recovery.REQUIRED))
             continue
         kind = table.kind_of(name)
         if kind is None:

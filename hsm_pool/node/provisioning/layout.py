@@ -48,8 +48,16 @@ from hsm_pool.common.settings import (
 from hsm_pool.identity.issuer_files import ATTESTATION_KEY, KEYS_PATH, SIGNING_KEY, new_key
 from hsm_pool.identity.issuer_key_cache import POOL_FIELD, KeyCache, KeySource
 from hsm_pool.limits import PARTITIONS
+from hsm_pool.node.files import shared_files, table
 from hsm_pool.node.provisioning import new_directory, pool_firmware
-from hsm_pool.node.provisioning.machines import Machines, Ports, operators_connection, remote_entry
+from hsm_pool.node.provisioning.machines import (
+    ISSUER_URLS,
+    REST_URL,
+    Machines,
+    Ports,
+    operators_connection,
+    remote_entry,
+)
 from hsm_pool.node.provisioning.pki import POOL_VALIDITY, SHORT_VALIDITY, Authority
 from hsm_pool.node.provisioning.ports import REST_PORT_FILE, reserve_new
 from hsm_pool.node.provisioning.server_certificates import VAULT_HOSTS
@@ -211,7 +219,8 @@ class _Builder:
             if new.tokens:
                 self._write(REST_PORT_FILE, str(rest_port).encode())
             self._ports = [Ports(*ports[i * count : (i + 1) * count]) for i in range(PARTITIONS)]
-        self._issuer = f"{self._hosts[0]}:{cloud_port}"
+        self._cloud_port = cloud_port
+        self._issuer = f"{machines.public_host if machines else self._hosts[0]}:{cloud_port}"
         self._signing_key, self._attestation_key = new_key(), new_key()
 
     def build(self) -> str:
@@ -233,7 +242,8 @@ class _Builder:
             self._identity("link/link", planes.client, f"client/{region.LINK_CLIENT}", planes.client)
             self._copy_firmware(self._new.primary)
         elif self._new.tokens == "development":
-            self._token_issuer()
+            for index in range(PARTITIONS if self._machines else 1):
+                self._token_issuer(index)
         pool = {
             "format": POOL_FORMAT,
             "pool_id": self._pool_id,
@@ -271,18 +281,24 @@ class _Builder:
         file.
         """
         common = pool | {"format": MACHINE_FORMAT, "partitions": list(map(remote_entry, self._partitions))}
+        secret = ""
+        pin = None
+        if self._new.tokens == "development":
+            first = self._building / self._machine_prefix(0)
+            secret = development_client.client_secret(first / "token-issuer")
+            for index in range(1, PARTITIONS):
+                self._write(self._machine_prefix(index) + table.CLIENT_SECRET, secret.encode())
+            common[shared_files.POOL_FIELD] = shared_files.digests(first)
+            common[ISSUER_URLS] = [f"https://{host}:{self._cloud_port}" for host in self._hosts]
+            common[REST_URL] = machines.rest_url
+            pin = pins.development_pin(self._building / self._operators_directory())
         client = self._planes.client
         for index in range(PARTITIONS):
             prefix, name = self._machine_prefix(index), machines.client(index)
             self._write_json(f"{prefix}pool.json", common | {"machine": index})
             # This client has no role; the machine uses it only to query partition status.
             self._identity(f"{prefix}clients/{name}", client, f"client/{name}", client)
-        prefix, secret, pin = self._operators_directory(), "", None
-        if self._new.tokens == "development":
-            secret = development_client.client_secret(
-                self._building / self._machine_prefix(0) / "token-issuer"
-            )
-            pin = pins.development_pin(self._building / prefix)
+        prefix = self._operators_directory()
         self._write_json(f"{prefix}pool.json", common | {"machine": None})
         connection = operators_connection(machines, common, self._partitions[0], secret, pin)
         self._write_json(f"{prefix}connection.json", connection)
@@ -341,9 +357,10 @@ class _Builder:
         uri = f"spiffe://{self._pool_id}/{path}"
         server = server_on is not None
         hosts = self._machines.names(server_on) if self._machines and server_on is not None else ()
-        certificate, key = issuer.issue(
-            uri, server=server, server_name=server_name, hosts=hosts, validity=validity
-        )
+        if server_name:
+            # Last, because gRPC logs an error whenever it compares a two-label name with a wildcard.
+            hosts = (*hosts, server_name)
+        certificate, key = issuer.issue(uri, server=server, hosts=hosts, validity=validity)
         return Identity(
             certificate_file=self._write(f"{name}.crt", certificate),
             key_file=self._write(f"{name}.key", key),
@@ -523,7 +540,7 @@ class _Builder:
         In a single-machine pool, the location is ``url``, and the CA file verifies that server's certificate.
 
         In a three-machine pool, each node gets a local file with the keys. Authentication then keeps working
-        if the first machine, which runs the issuer, is down.
+        while an issuer is down.
         """
         if not self._machines:
             return url, str(self._final / "pki/client-ca.crt")
@@ -567,14 +584,14 @@ class _Builder:
         own = AttestationAuthority(url + development_authority.ISSUER_PATH, *keys)
         return (*self._new.attestation_authorities, own)
 
-    def _token_issuer(self) -> None:
-        client, base = self._planes.client, f"{self._machine_prefix(0)}token-issuer"
+    def _token_issuer(self, index: int) -> None:
+        client, base = self._planes.client, f"{self._machine_prefix(index)}token-issuer"
         issuer = TokenIssuerSettings(
             pool_id=self._pool_id,
-            endpoint=self._issuer,
+            endpoint=self._endpoint(index, self._cloud_port),
             issuer=f"https://{self._issuer}",
             audience=AUDIENCE,
-            identity=self._identity(f"{base}/issuer", client, "token-issuer", client, server_on=0),
+            identity=self._identity(f"{base}/issuer", client, "token-issuer", client, server_on=index),
         )
         self._write(f"{base}/token-issuer.json", settings_module.dump(issuer).encode())
         for name, key in ((SIGNING_KEY, self._signing_key), (ATTESTATION_KEY, self._attestation_key)):

@@ -15,6 +15,10 @@ from hsm_pool.node.provisioning.grpc_settings import grpc_settings
 
 FIRST_PORT: Final = 7300
 FIRST_PORT_MAX: Final = 65_500
+ISSUER_URLS: Final = "issuer_urls"
+"""The field of pool.json that lists each machine's token issuer. Pools that 1.4 created lack it."""
+REST_URL: Final = "rest_url"
+"""The field of pool.json with the URL that those issuers advertise."""
 _LABEL: Final = r"[A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?"
 _HOST: Final = re.compile(rf"{_LABEL}(\.{_LABEL})*")
 _HOST_LENGTH_MAX: Final = 253
@@ -35,7 +39,7 @@ class Ports(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Machines:
-    """The machines of a pool. Each runs one node; the first also runs the controller and cloud process."""
+    """The machines of a pool. Each runs a node and a cloud process; the first also runs the controller."""
 
     addresses: tuple[str, ...]
     """The IPv4 address or DNS name at which the other machines reach each machine."""
@@ -67,6 +71,15 @@ class Machines:
     @property
     def cloud_port(self) -> int:
         return self.first_port + 8
+
+    @property
+    def public_host(self) -> str:
+        """The host for clients that take only one URL."""
+        return self.name or self.addresses[0]
+
+    @property
+    def rest_url(self) -> str:
+        return f"https://{self.public_host}:{self.ports(0).rest}"
 
     def names(self, index: int) -> tuple[str, ...]:
         """Return the host names and addresses that a machine's server certificates must cover."""
@@ -120,7 +133,6 @@ def operators_connection(
 
     ``pool`` is the content of pool.json, and ``first`` has the settings of the first partition.
     """
-    port = machines.ports(0).rest
     development = first.tokens if client_secret else None
     return {
         "format": CONNECTION_FORMAT,
@@ -135,10 +147,15 @@ def operators_connection(
         "partitions": pool["partitions"],
         "grpc": grpc_settings(pool["partitions"], machines.name),
         "token_issuer": development
-        and {"issuer": development.issuer, "audience": development.audience, "process_id": None},
+        and {
+            "issuer": development.issuer,
+            "audience": development.audience,
+            "process_id": None,
+            "urls": pool.get(ISSUER_URLS, [development.issuer]),
+        },
         "rest": development
         and {
-            "url": f"https://{machines.name or machines.addresses[0]}:{port}",
+            "url": machines.rest_url,
             "ca_file": "pki/client-ca.crt",
             "authority": development.issuer,
             "tenant_id": ISSUER_TENANT,

@@ -268,6 +268,8 @@ def _partition_connects_to(settings: PartitionSettings) -> list[int]:
     ports += map(_port, settings.store.endpoints)
     ports += [_port(settings.traces.endpoint)] if settings.traces else []
     ports += [_port(issuer.keys) for issuer in settings.issuers if "://" in issuer.keys]
+    if settings.tokens and settings.has_development_issuer:  # its process also runs the backup courier
+        ports.append(_port(settings.tokens.issuer))
     if settings.external_key_manager:
         ports.append(host_names.endpoint(settings.external_key_manager).port)
     return ports

@@ -6,6 +6,7 @@ from functools import partial
 
 from hsm_pool.partition.ceremony.ceremonies import Ceremonies
 from hsm_pool.partition.runtime.partition import Partition
+from hsm_pool.partition.services.admin.administrator import Administrator
 from hsm_pool.partition.services.admin.audit_log import AuditRecords
 from hsm_pool.partition.services.admin.azure_policy import AzurePolicy
 from hsm_pool.partition.services.admin.backup_jobs import BackupJobs
@@ -67,6 +68,7 @@ class Services:
         self.crypto = Crypto(partition, self.external_keys)
         self.secure_wraps = SecureWraps(partition, attestations)
         self.roles = Roles(partition)
+        self.administrator = Administrator(partition)
         self.settings = PoolSettings(partition)
         self.vaults = Vaults(partition)
         self.events = VaultEvents(partition)

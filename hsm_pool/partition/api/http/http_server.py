@@ -66,13 +66,19 @@ class HttpServer:
     """An HTTPS server for one application. :meth:`close` stops it and its threads.
 
     ``cloud_certificate_file`` has the certificate and key for Azure's host names, which are chosen by SNI.
+    The endpoint refuses connections while ``should_accept`` returns False.
 
     Raises:
         OSError: The endpoint is in use.
     """
 
     def __init__(
-        self, endpoint: str, identity: Identity, application: Application, cloud_certificate_file: str = ""
+        self,
+        endpoint: str,
+        identity: Identity,
+        application: Application,
+        cloud_certificate_file: str = "",
+        should_accept: Callable[[], bool] = lambda: True,
     ) -> None:
         self.connections: dict[Connection, None] = {}
         self.body_bytes = 0
@@ -93,7 +99,7 @@ class HttpServer:
         if cloud_certificate_file:
             azure_hosts.select_by_server_name(context, _tls_context(cloud_certificate_file))
         self._socket = bind(endpoint)
-        self._listeners = [SharedListener(self._loop, self._socket, context, self._connection)]
+        self._listeners = [SharedListener(self._loop, self._socket, context, self._connection, should_accept)]
         self._thread = threading.Thread(target=self._loop.run_forever, name="rest", daemon=True)
 
     def share(self, listener: socket.socket, should_accept: Callable[[], bool]) -> None:
@@ -194,7 +200,7 @@ class HttpServer:
     # -- lifecycle -----------------------------------------------------------------------------
 
     def _sweep(self) -> None:
-        """Close timed-out connections, and start or stop listening on the shared port.
+        """Close timed-out connections, and start or stop listening on each port.
 
         The slow URLs, whose requests go straight to a worker thread, get another try on the event loop.
         """

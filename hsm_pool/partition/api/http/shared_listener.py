@@ -1,6 +1,6 @@
 """Accepts connections on a REST or payment port, and limits the TLS handshakes in progress.
 
-On a port that all partitions share, a partition accepts connections only while it can serve.
+On a port or DNS name that all partitions share, a partition accepts connections only while it can serve.
 """
 
 from __future__ import annotations

@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from hsm_pool.common import cloud_identity, firewall
+from hsm_pool.common.issuer_server import machine_hosts
 from hsm_pool.common.settings import (
     ISSUER_TENANT,
     PartitionSettings,
@@ -90,12 +91,24 @@ def rest_server(
         firewall=HsmFirewall(Path(settings.admission_policy_file).with_name(firewall.FILE)),
         location=cloud.location if cloud else "",
     )
-    application = WithReadiness(dispatcher, services.pool_status.is_ready, services.pool_status.keep_awake)
+    status = services.pool_status
+    application = WithReadiness(
+        dispatcher, status.is_ready, status.keep_awake, services.administrator.role_state
+    )
+    is_single_machine = len(machine_hosts(settings)) == 1
+
+    def should_accept() -> bool:
+        # A client tries the next address of a DNS name after a refused connection, but not after a 503.
+        return (
+            is_single_machine or status.accepts_pool_requests() or services.administrator.must_run_ceremony()
+        )
+
     return HttpServer(
         listened_on(rest.endpoint),
         settings.client_plane,
         application,
         cloud.certificate_file if cloud else "",
+        should_accept,
     )
 
 

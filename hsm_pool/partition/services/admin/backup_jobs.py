@@ -3,7 +3,7 @@
 A partition has no outbound network access. A separate service, the backup courier, therefore transfers
 backups between the pool and Blob Storage, and calls the pool with the requesting client's token. The courier
 runs in the cloud process. It never sees plaintext keys, because backups are encrypted to the security domain.
-The courier tracks all of the pool's jobs, so any partition can report on any job.
+On three machines, a job goes to the first courier that is reachable, and any partition can find it there.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from hsm_pool.errors import BackupJobNotFound, CourierMissing, CourierUnavailabl
 _SECONDS: Final = 5.0
 _BYTES_MAX: Final = 64 * 1024
 _JOB_ID: Final = re.compile(r"[0-9a-f]{32}")
+_NOT_RESPONDING: Final = "the cloud process, which transfers backups, is not responding"
 
 Kind = Literal["check_backup", "backup", "check_restore", "restore", "restore_key"]
 
@@ -40,8 +41,11 @@ class BackupJobs:
     """A client of the backup courier. Thread-safe."""
 
     def __init__(self, settings: PartitionSettings) -> None:
-        tokens = settings.tokens
-        self._url = tokens.issuer + JOBS_PATH if tokens and settings.has_development_issuer else ""
+        self._urls: list[str] = []
+        if settings.tokens and settings.has_development_issuer:
+            port = settings.tokens.issuer.rpartition(":")[2]
+            hosts = issuer_server.machine_hosts(settings)
+            self._urls = [f"https://{host}:{port}{JOBS_PATH}" for host in hosts]
         self._identity = settings.client_plane
 
     def begin(
@@ -78,7 +82,7 @@ class BackupJobs:
             "host": host,
             "exclusive": exclusive,
         }
-        return self._request(self._url, json.dumps(request).encode())
+        return self._request("", json.dumps(request).encode())
 
     def get(self, job_id: str) -> BackupJob:
         """Fetch a job's status from the courier.
@@ -90,16 +94,32 @@ class BackupJobs:
         """
         if not _JOB_ID.fullmatch(job_id):
             raise BackupJobNotFound("no backup or restore job has this id")
-        job, _ = self._request(f"{self._url}/{job_id}", None)
+        job, _ = self._request(f"/{job_id}", None)
         return job
 
-    def _request(self, url: str, content: bytes | None) -> tuple[BackupJob, bool]:
-        if not self._url:
+    def _request(self, path: str, content: bytes | None) -> tuple[BackupJob, bool]:
+        if not self._urls:
             raise CourierMissing(
                 "Blob Storage is available only if the pool runs the development token issuer: "
                 "use 'mhsm backup create' and 'mhsm backup restore' instead"
             )
-        opener = issuer_server.opener(self._identity.ca_file, self._identity)
+        missing = None
+        may_exist = False
+        for url in self._urls:
+            try:
+                return self._send(url + path, content)
+            except BackupJobNotFound as error:
+                missing = error
+            except urllib.error.URLError as error:
+                # Jobs are held in memory, so a courier that is not running has none.
+                may_exist = may_exist or not isinstance(error.reason, ConnectionRefusedError)
+        if missing and not may_exist:
+            raise missing
+        raise CourierUnavailable(_NOT_RESPONDING)
+
+    def _send(self, url: str, content: bytes | None) -> tuple[BackupJob, bool]:
+        """Raise URLError if the request was not sent, so that another courier can safely get it."""
+        opener = issuer_server.opener(self._identity.ca_file, self._identity, failover=len(self._urls) > 1)
         try:
             with opener.open(url, content, timeout=_SECONDS) as response:
                 fields: dict[str, Any] = json.loads(response.read(_BYTES_MAX))
@@ -118,7 +138,7 @@ class BackupJobs:
             raise CourierUnavailable(
                 f"the cloud process, which transfers backups, rejected the request (HTTP {error.code})"
             ) from None
+        except urllib.error.URLError:
+            raise
         except (OSError, ValueError, TypeError):
-            raise CourierUnavailable(
-                "the cloud process, which transfers backups, is not responding"
-            ) from None
+            raise CourierUnavailable(_NOT_RESPONDING) from None

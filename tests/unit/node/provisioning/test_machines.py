@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 from pathlib import Path
 from typing import Any
 
@@ -16,9 +17,11 @@ from hsm_pool.client.data_directory import DirectoryRefused, local_nodes, pool_s
 from hsm_pool.common import settings
 from hsm_pool.common.settings import NodeSettings, PartitionSettings, listened_on
 from hsm_pool.node.etcd.store_member import command_of
+from hsm_pool.node.files import damage, shared_files
 from hsm_pool.node.provisioning import ports
 from hsm_pool.node.provisioning.layout import NewPool, provision
 from hsm_pool.node.provisioning.machines import Machines, is_host
+from hsm_pool.partition.sandbox import confinement
 
 HOSTS = ("10.77.0.10", "hsm-b.example", "10.77.0.12")
 
@@ -42,10 +45,12 @@ def secrets_below(directory: Path) -> set[bytes]:
     return {file.read_bytes() for file in directory.rglob("*") if file.suffix in kinds or file.name in named}
 
 
-def test_g3_no_machine_has_a_secret_of_another_one_or_of_the_pools_users(data_directory: Path) -> None:
+def test_g3_machines_share_only_the_secrets_of_the_token_issuer(data_directory: Path) -> None:
     owners = [data_directory / f"machine-{index}" for index in range(3)] + [data_directory / "operator"]
-    found = [secrets_below(owner) for owner in owners]
-    assert [len(secrets) for secrets in found[1:3]] == [12, 12]
+    shared = {(owners[0] / name).read_bytes() for name in shared_files.KIND.patterns}
+    assert [secrets_below(owner) & shared for owner in owners] == [shared, shared, shared, set()]
+    found = [secrets_below(owner) - shared for owner in owners]
+    assert [len(secrets) for secrets in found[1:3]] == [13, 13]
     for one in range(4):
         for other in range(one):
             assert not found[one] & found[other], (one, other)
@@ -54,15 +59,15 @@ def test_g3_no_machine_has_a_secret_of_another_one_or_of_the_pools_users(data_di
     assert [secret in text for text in texts] == [False, False, False, True], (
         "who uses the pool logs in with it"
     )
-    assert not any(b'"d":' in text for text in texts[1:]), "keys of the issuer are public there"
+    assert b'"d":' not in texts[3], "the operator has no key of the issuer"
 
 
-def test_each_machine_has_one_node_and_the_first_has_the_shared_services(data_directory: Path) -> None:
+def test_each_machine_has_one_node_and_the_first_has_the_controller(data_directory: Path) -> None:
     for index in range(3):
         machine = data_directory / f"machine-{index}"
         assert local_nodes(pool_settings(machine)) == [index]
         assert [file.name for file in (machine / "nodes").iterdir()] == [str(index)]
-        assert [(machine / name).exists() for name in ("fabric", "token-issuer")] == [index == 0] * 2
+        assert [(machine / name).exists() for name in ("fabric", "token-issuer")] == [index == 0, True]
     assert local_nodes(pool_settings(data_directory / "operator")) == []
 
 
@@ -103,6 +108,37 @@ def test_the_operator_directory_is_relocatable(data_directory: Path, tmp_path: P
         assert not any(entry.is_here for entry in connection.partitions)
         assert connection.rest
         assert connection.rest.url == "https://hsm.example:7307"
+        assert connection.rest.authority == "https://hsm.example:7308"
+        assert connection.issuer_urls == [f"https://{host}:7308" for host in HOSTS]
+
+
+def test_the_wildcard_is_the_last_name_that_grpc_compares(data_directory: Path) -> None:
+    pem = Path(partition(data_directory, 1).client_plane.certificate_file).read_bytes()
+    names = x509.load_pem_x509_certificate(pem).extensions.get_extension_for_class(
+        x509.SubjectAlternativeName
+    )
+    assert names.value.get_values_for_type(x509.DNSName)[-1] == "*.vault.localhost"
+
+
+def test_the_sandbox_lets_a_partition_reach_the_backup_courier(data_directory: Path) -> None:
+    assert 7308 in confinement._partition_connects_to(partition(data_directory, 1))
+
+
+@pytest.mark.parametrize("name", shared_files.KIND.patterns)
+@pytest.mark.parametrize("problem", ["missing", "damaged"])
+def test_a_secret_of_the_issuer_cannot_change_on_one_machine(
+    data_directory: Path, tmp_path: Path, name: str, problem: str
+) -> None:
+    machine = shutil.copytree(data_directory / "machine-1", tmp_path / "machine")
+    file = machine / name
+    file.write_text(file.read_text().swapcase())
+    if problem == "missing":
+        file.unlink()
+    (found,) = damage.find(machine, pool_settings(machine))
+    assert (found.name, found.problem, found.stops) == (name, problem, "pool")
+    assert not found.kind.loss, "--accept-loss would generate another secret"
+    shutil.copy(data_directory / "machine-2" / name, file)
+    assert not damage.find(machine, pool_settings(machine))
 
 
 @pytest.mark.parametrize(
