@@ -35,7 +35,6 @@ import time
 import urllib.parse
 import uuid
 from collections.abc import Iterable, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from http import HTTPStatus
 from pathlib import Path
@@ -58,6 +57,7 @@ from hsm_pool.common import settings as settings_module
 from hsm_pool.common.administrator_role import PRINCIPAL, RoleState
 from hsm_pool.common.backup_job import JOBS_PATH, OVERLAP_HEADER
 from hsm_pool.common.settings import REQUESTED_RESOURCE_CLAIM, TokenIssuerSettings, listened_on
+from hsm_pool.common.threads import WorkerPool
 from hsm_pool.identity import attestation_authority, azure_directory
 from hsm_pool.identity.administrator_check import AdministratorCheck
 from hsm_pool.identity.attestation_authority import AttestationAuthority
@@ -226,7 +226,7 @@ class _Server(PersistentServer):
         host, _, port = listened_on(issuer.settings.endpoint).rpartition(":")
         self.issuer, self.courier, self.pool_url = issuer, courier, pool_url
         connections_max = min(_CONNECTIONS_MAX, open_files.limit() // 6)
-        self._workers = ThreadPoolExecutor(connections_max)  # socketserver uses the name _threads
+        self._workers = WorkerPool(connections_max, "cloud-connection")  # socketserver uses the name _threads
         super().__init__((host, int(port)), _Handler, connections_max, _REQUESTS_MAX)
         identity = issuer.settings.identity
         context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=identity.ca_file)
@@ -239,6 +239,9 @@ class _Server(PersistentServer):
             azure_hosts.select_by_server_name(context, cloud_context)
 
     def process_request(self, request: Any, client_address: Any) -> None:
+        if not self._workers.prepare_thread():
+            self.shutdown_request(request)
+            return
         request.settimeout(_CONNECTION_SECONDS)
         self._workers.submit(self._serve_in_turn, request, client_address)
 

@@ -42,19 +42,6 @@ def main():
         crypto.sign("ES256", DIGEST, raw_response_hook=sent.append)
         return sent[-1].http_request.headers["Authorization"]
 
-    published = connection.grpc
-    options = {**published["channel_options"], "grpc.service_config": json.dumps(published["service_config"])}
-    tls = grpc.ssl_channel_credentials(Path(connection.client_ca_file).read_bytes())
-    channel = grpc.secure_channel(published["token_target"], tls, list(options.items()))
-    stub = crypto_pb2_grpc.CryptoServiceStub(channel)
-    credential = EnvironmentCredential()
-
-    def stock_stub():
-        token = credential.get_token("https://managedhsm.azure.net/.default").token
-        request = crypto_pb2.SignRequest(name="keys/signer", algorithm="ES256", digests=[DIGEST])
-        stub.Sign(request, metadata=[("authorization", f"Bearer {token}")], timeout=30)
-        return token
-
     class RecordingCredential(EnvironmentCredential):
         def get_token(self, *scopes, **options):
             self.newest = super().get_token(*scopes, **options)
@@ -63,6 +50,23 @@ def main():
         def get_token_info(self, *scopes, **options):
             self.newest = super().get_token_info(*scopes, **options)
             return self.newest
+
+    stub_credential = RecordingCredential()
+
+    def authenticate(_context, callback):
+        token = stub_credential.get_token("https://managedhsm.azure.net/.default").token
+        callback([("authorization", f"Bearer {token}")], None)
+
+    published = connection.grpc
+    options = {**published["channel_options"], "grpc.service_config": json.dumps(published["service_config"])}
+    tls = grpc.ssl_channel_credentials(Path(connection.client_ca_file).read_bytes())
+    credentials = grpc.composite_channel_credentials(tls, grpc.metadata_call_credentials(authenticate))
+    channel = grpc.secure_channel(published["token_target"], credentials, list(options.items()))
+
+    def stock_stub():
+        request = crypto_pb2.SignRequest(name="keys/signer", algorithm="ES256", digests=[DIGEST])
+        crypto_pb2_grpc.CryptoServiceStub(channel).Sign(request, timeout=30)
+        return stub_credential.newest.token
 
     recording = RecordingCredential()
     pool = Pool(connection, credential=recording, timeout_seconds=30)

@@ -7,7 +7,6 @@ import os
 import re
 import select
 import shlex
-import shutil
 import subprocess
 import sys
 import time
@@ -29,6 +28,7 @@ pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full, pytest.mark.
 TOKEN_SECONDS = 10
 CALL_SECONDS = 90
 """Far below the 300 s after which Azure's SDK gives up on a silent connection."""
+HAPROXY = ROOT / ".programs/haproxy/haproxy"
 MANUAL = (ROOT / "docs/guides/operating/machines.md").read_text()
 SHORTEN_TOKENS = f"""
 import pathlib
@@ -88,7 +88,7 @@ class Site:
 
     def command(self, line, host=BRIDGE):
         variables = [
-            f"PATH={Path(sys.executable).parent}:{os.environ['PATH']}:/usr/sbin",
+            f"PATH={Path(sys.executable).parent}:{os.environ['PATH']}:{HAPROXY.parent}",
             "MHSM_DATA_DIR=hsm/operator",
             "RESOLV_MULTI=on",
             "GRPC_DNS_RESOLVER=native",  # c-ares merges the names that share an address in a hosts file
@@ -234,10 +234,11 @@ def test_programs_sign_in_and_sign_without_the_first_address_of_the_name(site, f
     assert_programs_outlast(site, getattr(site, fault)(machine), lambda: site.await_state(indexes=others))
 
 
+@pytest.mark.needs("haproxy")
 @pytest.mark.parametrize("machine", ALL)
 def test_the_load_balancer_avoids_a_machine_that_drops_packets(site, machine):
-    if not shutil.which("haproxy", path=f"{os.environ['PATH']}:/usr/sbin"):
-        pytest.skip("haproxy is not installed (scripts/setup)")
+    if not HAPROXY.exists():
+        pytest.skip("HAProxy is not installed (scripts/setup haproxy)")
     configuration = re.search(r"```haproxy\n(.*?)```", MANUAL, re.DOTALL)[1]
     (site.home / "haproxy.cfg").write_text(configuration.replace("/etc/haproxy", "hsm/operator/pki"))
     site.resolve_name_to("127.0.0.1")
