@@ -14,8 +14,8 @@ from hsm_pool.cli.common.exit_codes import UNREACHABLE, Failure
 from hsm_pool.cli.common.terminal import echo
 
 _TASKS_MIN: Final = 256
-"""An idle pool has about 200 tasks."""
-_ADVICE: Final = "allow at least 1024, for example with docker run --pids-limit or systemd's TasksMax"
+"""An idle pool has about 220 tasks."""
+_ADVICE: Final = "allow at least 4096, for example with docker run --pids-limit or systemd's TasksMax"
 _CGROUPS: Final = Path("/sys/fs/cgroup")
 _MEMBERSHIP: Final = Path("/proc/self/cgroup")
 

@@ -1,0 +1,1 @@
+"""The files in deploy/, run by systemd, Prometheus and Kubernetes."""
