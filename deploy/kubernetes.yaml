@@ -18,6 +18,7 @@ spec:
   ports:
     - {name: grpc, port: 7300}
     - {name: rest, port: 7307}
+    - {name: sign-in, port: 7308}
 ---
 # One name for REST clients. It resolves to serving partitions only.
 apiVersion: v1
@@ -29,6 +30,7 @@ spec:
   selector: {app: hsm}
   ports:
     - {name: rest, port: 7307}
+    - {name: sign-in, port: 7308}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -49,8 +51,9 @@ spec:
   serviceName: hsm
   replicas: 3
   podManagementPolicy: Parallel
-  # A starting partition gets the keys from its peers, so pods are restarted one at a time, with a pause.
-  minReadySeconds: 60
+  # A rolling update ignores the disruption budget, and stops a pod while another is down. README.md shows how
+  # to update by evicting the pods. The null removes the default from an existing StatefulSet.
+  updateStrategy: {type: OnDelete, rollingUpdate: null}
   selector:
     matchLabels: {app: hsm}
   template:

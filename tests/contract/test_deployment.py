@@ -135,3 +135,4 @@ def test_kubernetes_ports_match_the_default_machine_ports() -> None:
     text = (DEPLOY / "kubernetes.yaml").read_text()
     assert f"{{name: grpc, port: {ports.client}}}" in text
     assert f"{{name: rest, port: {ports.rest}}}" in text
+    assert f"{{name: sign-in, port: {Machines(('a', 'b', 'c')).cloud_port}}}" in text
