@@ -7,6 +7,8 @@ maintenance are left out.
 from __future__ import annotations
 
 import errno
+import functools
+import os
 from contextlib import suppress
 from pathlib import Path
 from types import SimpleNamespace
@@ -38,7 +40,8 @@ if TYPE_CHECKING:
     from tests.simulation.vault_pool import VaultPool
 
 _SEALING_KEY = SecretBytes(bytes(32))
-_KEY_GENERATOR = KeyGenerator()
+_key_generator = functools.cache(lambda _process_id: KeyGenerator())
+"""One for each process, because its thread does not survive a fork."""
 
 serving.DueWork = serving.StoreMaintenance = cast("Any", Omitted)
 
@@ -79,7 +82,7 @@ class VaultPartition(Partition):
         partition.firmware, partition.audit = Omitted(), Omitted()
         partition.audit.log, partition.audit.removals = self.records, Omitted()
         partition.audit.history = None
-        partition.key_generator, partition._wall_time_ms = _KEY_GENERATOR, system_time_ms
+        partition.key_generator, partition._wall_time_ms = _key_generator(os.getpid()), system_time_ms
         partition.quarantine = self._tampered
         partition.faults = Omitted()
         partition.on_faulty_write = self.pool.fail
