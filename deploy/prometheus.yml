@@ -1,7 +1,10 @@
-# Scrapes the partitions of a pool on this machine. Enter the addresses that `mhsm up` prints
-# (also metrics_endpoint in connection.json); they stay the same for the life of the pool.
+# Use one job for each pool, with a name that starts with "mhsm". Enter the three addresses that `mhsm up`
+# prints; they stay the same for the life of the pool. Other machines need `mhsm up --metrics-address`.
 global:
   scrape_interval: 10s
+  evaluation_interval: 10s
+rule_files:
+  - alerts.yml
 scrape_configs:
   - job_name: mhsm
     metrics_path: /metrics

@@ -20,6 +20,7 @@ from fabric_controller import journal
 from hsm_pool.cli.pool.status_command import process_state, read_regions, read_status_rows
 from hsm_pool.client.connection import Connection, PartitionConnection
 from hsm_pool.client.region_pair import Status
+from hsm_pool.common import metrics_address
 from hsm_pool.common.regular_files import read_own_file
 from hsm_pool.common.threads import try_start
 from hsm_pool.console.clients import ADMINISTRATOR, Clients
@@ -302,7 +303,7 @@ def _scrape(endpoint: str) -> tuple[float, float] | None:
     """Read a partition's request count and total latency (ms); return None if it does not respond."""
     try:
         with contextlib.closing(http.client.HTTPConnection(endpoint, timeout=_CALL_SECONDS)) as metrics:
-            metrics.request("GET", "/metrics")
+            metrics.request("GET", metrics_address.LOCAL_PATH)
             samples = _METRIC.findall(metrics.getresponse().read(_FILE_BYTES_MAX))
         count, total = (sum(float(v) for name, v in samples if name == part) for part in (b"count", b"sum"))
     except (OSError, ValueError, http.client.HTTPException):

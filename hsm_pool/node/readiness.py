@@ -18,6 +18,7 @@ from typing import Final
 from prometheus_client.parser import text_string_to_metric_families
 
 from hsm_pool.client.connection import NoConnection, load_running
+from hsm_pool.common import metrics_address
 
 _TIMEOUT_SECONDS: Final = 3.0
 _METRICS_BYTES_MAX: Final = 16 * 1024 * 1024
@@ -57,7 +58,7 @@ def problems(directory: Path) -> list[str]:
 
 def read_metrics(endpoint: str) -> str:
     with closing(http.client.HTTPConnection(endpoint, timeout=_TIMEOUT_SECONDS)) as connection:
-        connection.request("GET", "/metrics")
+        connection.request("GET", metrics_address.LOCAL_PATH)
         return connection.getresponse().read(_METRICS_BYTES_MAX).decode()
 
 

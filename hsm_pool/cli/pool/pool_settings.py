@@ -18,7 +18,7 @@ from hsm_pool.client import data_directory, node_settings
 from hsm_pool.client.command_failures import ETCD_UNUSABLE
 from hsm_pool.client.region_files import RegionFiles
 from hsm_pool.cloud import settings as cloud_settings
-from hsm_pool.common import rest_formats, settings
+from hsm_pool.common import metrics_address, rest_formats, settings
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.settings import (
     AttestationAuthority,
@@ -241,6 +241,16 @@ def _check_payment_ports(directory: Path, chosen: PaymentSettings, current: Paym
         if taken := ports.first_taken([endpoint]):
             fail(start_failures.explain_port_in_use(taken)[0], "choose another port")
         used.add(endpoint)
+
+
+def store_metrics_address(directory: Path, address: str | None) -> None:
+    if address is None:
+        return
+    for pki in directory.glob("nodes/[0-9]/pki"):
+        file = pki / metrics_address.FILE
+        if metrics_address.read(file) != address:
+            require_stopped(directory)
+            write_atomically(file, address.encode())
 
 
 def store_credentials(directory: Path, chosen: dict[str, str]) -> None:

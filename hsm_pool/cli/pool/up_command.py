@@ -79,6 +79,7 @@ def up(
     payment_options: PaymentOptions,
     client_id: uuid.UUID | None,
     client_secret_file: Path | None,
+    metrics_address: str | None,
     export_ca: Path | None,
     accept_loss: tuple[Path, ...],
     start_timeout: int,
@@ -121,6 +122,7 @@ def up(
             pool_settings.store_options(directory, pool, up_options.given(context, pool))
         pool_settings.store_cloud_options(directory, cloud_changes)
         pool_settings.store_payment_options(directory, payment_options)
+        pool_settings.store_metrics_address(directory, metrics_address)
         pool_settings.store_credentials(directory, credentials)
         if activate and _is_one_machine_of_three(directory):
             fail("--activate is for a pool on one machine", "mhsm help machines")

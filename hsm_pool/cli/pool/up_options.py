@@ -16,7 +16,13 @@ import click
 from click.core import ParameterSource
 
 from hsm_pool.cli.common.options import EXISTING_FILE, collect, combine
-from hsm_pool.cli.pool import cloud_options, hardening_option, rest_format_options, strict_options
+from hsm_pool.cli.pool import (
+    cloud_options,
+    hardening_option,
+    metrics_option,
+    rest_format_options,
+    strict_options,
+)
 from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.limits import (
     FIRST_USER_ID,
@@ -253,6 +259,7 @@ options: Final = combine(
         metavar="UID",
         help="First of the six user ids that the pool's processes run as when root starts it.",
     ),
+    metrics_option.option,
     click.option(
         "--traces",
         metavar="HOST:PORT",

@@ -15,7 +15,9 @@ from hsm_pool.cli.pool import pool_start
 from hsm_pool.cli.security_domain.ceremony_progress import download_command
 from hsm_pool.client import node_settings
 from hsm_pool.client.connection import load_connection
+from hsm_pool.client.data_directory import node_directory
 from hsm_pool.cloud import settings as cloud_settings
+from hsm_pool.common import metrics_address
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.provisioning import ports
 from mhsm.enclave.v1 import enclave_pb2
@@ -45,7 +47,7 @@ def report_started(
         for entry in here
         if entry.rest_endpoint
     ]
-    metrics = [f"http://{entry.metrics_endpoint}/metrics" for entry in here]
+    metrics = [_metrics_url(directory, entry.index, entry.metrics_endpoint or "") for entry in here]
     option = given_data_directory()
     next_steps = {
         "PROVISIONED": "mhsm officers create --output-dir officers\n"
@@ -164,3 +166,8 @@ def _machine_hints(state: str, awaited: list[str]) -> str:
         "PROVISIONED": f"activate the pool {with_operators}\nmhsm help machines",
         "LOCKED": f"unlock the pool {with_operators}\nmhsm help ceremonies",
     }.get(state, "mhsm status")
+
+
+def _metrics_url(directory: Path, index: int, endpoint: str) -> str:
+    address = metrics_address.read(node_directory(directory, index) / "pki" / metrics_address.FILE)
+    return f"http://{endpoint.replace(metrics_address.DEFAULT, address)}/metrics"

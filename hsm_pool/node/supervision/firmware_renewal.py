@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import json
 import subprocess
 import sys
 from datetime import UTC, datetime, timedelta
@@ -14,6 +13,7 @@ from typing import Final
 
 from hsm_pool.client.data_directory import ADMISSION_POLICY
 from hsm_pool.partition.firmware import locations
+from hsm_pool.partition.firmware.expiry import expiry_times
 
 _REPOSITORY: Final = Path(ADMISSION_POLICY).with_name(locations.DIRECTORY)
 _MARGIN: Final = timedelta(days=3)
@@ -23,7 +23,7 @@ _RENEWAL_SECONDS: Final = 30.0
 def renew_if_due(directory: Path) -> str:
     """Renew the pool's development repository if it expires soon. Return why that failed, or ""."""
     repository = directory / _REPOSITORY
-    if not _expires_soon(repository / "metadata"):
+    if not _expires_soon(repository):
         return ""
     command = [sys.executable, "-P", "-m", "hsm_pool.cli", "firmware", "renew"]
     command += [f"--repository={repository}", f"--data-dir={directory}"]
@@ -36,12 +36,9 @@ def renew_if_due(directory: Path) -> str:
     return ""
 
 
-def _expires_soon(metadata: Path) -> bool:
+def _expires_soon(repository: Path) -> bool:
     """The snapshot and targets metadata need no check, because they are renewed with the timestamp."""
-    try:
-        root = max(metadata.glob("*.root.json"), key=lambda path: int(path.name.partition(".")[0]))
-        documents = [json.loads(file.read_bytes()) for file in (root, metadata / "timestamp.json")]
-        expiry = min(datetime.fromisoformat(document["signed"]["expires"]) for document in documents)
-        return expiry < datetime.now(UTC) + _MARGIN
-    except (OSError, ValueError, KeyError, TypeError):
+    times = expiry_times(repository)
+    if not times:
         return False  # there is no repository, or mhsm status reports its damage
+    return min(times["root"], times["timestamp"]) < (datetime.now(UTC) + _MARGIN).timestamp()

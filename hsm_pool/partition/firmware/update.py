@@ -31,11 +31,11 @@ from tuf.ngclient import FetcherInterface, Updater, UpdaterConfig
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.regular_files import open_regular_file
 from hsm_pool.errors import FirmwareRefused
+from hsm_pool.partition.firmware.expiry import METADATA_BYTES_MAX
 from hsm_pool.partition.firmware.failures import Failure
 from hsm_pool.partition.firmware.image import IMAGE_BYTES_MAX
 from hsm_pool.partition.firmware.published_images import Published, images_of, target_path
 
-_METADATA_BYTES_MAX = 512 * 1024
 _NEW_ROOTS_MAX = 256
 """How many root versions one refresh downloads. The next one continues from there."""
 _CHUNK_BYTES = 64 * 1024
@@ -180,9 +180,9 @@ class FirmwareSource:
         config = UpdaterConfig(
             max_root_rotations=cached_roots + _NEW_ROOTS_MAX,
             max_delegations=1,
-            root_max_length=_METADATA_BYTES_MAX,
-            snapshot_max_length=_METADATA_BYTES_MAX,
-            targets_max_length=_METADATA_BYTES_MAX,
+            root_max_length=METADATA_BYTES_MAX,
+            snapshot_max_length=METADATA_BYTES_MAX,
+            targets_max_length=METADATA_BYTES_MAX,
         )
         base = self._repository.resolve().as_uri()
         updater = _Client(

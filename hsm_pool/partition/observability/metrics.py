@@ -12,7 +12,7 @@ import socket
 import threading
 import time
 from bisect import bisect_left
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from http import HTTPStatus
 from itertools import accumulate
 from typing import Any
@@ -28,10 +28,12 @@ from prometheus_client.core import (
 from prometheus_client.exposition import make_wsgi_app
 from prometheus_client.metrics_core import Metric
 
+from hsm_pool.common import metrics_address
 from hsm_pool.common.connections import BoundedServer
 from hsm_pool.common.http_requests import RequestHandler
 from hsm_pool.partition.audit import record
 from hsm_pool.partition.observability.calls import GRPC
+from hsm_pool.partition.observability.check_metrics import CheckCollector
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.status import PartitionState
 from hsm_pool.partition.services.pipeline.admission import CallQueues
@@ -177,6 +179,7 @@ class PartitionCollector:
 
     def collect(self) -> Iterator[Metric]:
         partition = self._partition
+        yield _gauge("mhsm_time_seconds", "The Unix time of this machine.", time.time())
         states = GaugeMetricFamily(
             "mhsm_partition_state", "1 for the partition's current state, otherwise 0.", labels=("state",)
         )
@@ -242,6 +245,9 @@ class PartitionMetrics:
         self.registry.register(AzureCollector(self.calls))
         self.registry.register(PartitionCollector(partition, queues))
         ProcessCollector(registry=self.registry)
+        self.with_checks = CollectorRegistry()
+        self.with_checks.register(self.registry)  # first, so that a slow check does not look like clock skew
+        self.with_checks.register(CheckCollector(partition))
 
 
 class _Handler(RequestHandler):
@@ -266,11 +272,12 @@ class _Handler(RequestHandler):
             "HTTP_ACCEPT_ENCODING": ",".join(self.headers.get_all("Accept-Encoding", ())),
         }
         headers: list[tuple[str, str]] = []
+        metrics = self.server.metrics
+        application = make_wsgi_app(
+            metrics.registry if path == metrics_address.LOCAL_PATH else metrics.with_checks
+        )
         try:
-            with self.server.scraping:
-                content = b"".join(
-                    self.server.application(environment, lambda _, found: headers.extend(found))
-                )
+            content = b"".join(application(environment, lambda _, found: headers.extend(found)))
         except Exception as error:  # noqa: BLE001 - log only the type: the message could contain secrets
             _log.error("metrics scrape failed", kind=type(error).__name__)
             self.reject(HTTPStatus.INTERNAL_SERVER_ERROR)
@@ -279,9 +286,8 @@ class _Handler(RequestHandler):
 
 
 class _Server(BoundedServer):
-    def __init__(self, address: tuple[str, int], registry: CollectorRegistry) -> None:
-        self.application: Callable[..., Iterable[bytes]] = make_wsgi_app(registry)
-        self.scraping = threading.Lock()
+    def __init__(self, address: tuple[str, int], metrics: PartitionMetrics) -> None:
+        self.metrics = metrics
         super().__init__(address, _Handler, "metrics", _CONNECTIONS_MAX)
 
     def handle_error(self, request: Any, client_address: Any) -> None:
@@ -292,13 +298,13 @@ class _Server(BoundedServer):
 
 
 class MetricsListener:
-    """Serves metrics on loopback, one scrape at a time."""
+    """Serves metrics at one endpoint."""
 
-    def __init__(self, endpoint: str, registry: CollectorRegistry) -> None:
+    def __init__(self, endpoint: str, metrics: PartitionMetrics) -> None:
         host, _, port = endpoint.rpartition(":")
         self._server: _Server | None = None
         try:
-            self._server = _Server((host, int(port)), registry)
+            self._server = _Server((host, int(port)), metrics)
         except OSError as error:
             # Keep the partition running without metrics.
             _log.error(

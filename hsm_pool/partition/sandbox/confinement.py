@@ -22,7 +22,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.common import cloud_identity, host_names, rest_formats
+from hsm_pool.common import cloud_identity, host_names, metrics_address, rest_formats
 from hsm_pool.common.settings import Identity, NodeSettings, PartitionSettings
 from hsm_pool.partition.firmware import locations
 from hsm_pool.partition.sandbox import landlock
@@ -236,6 +236,7 @@ def _read_by_partition(settings: PartitionSettings) -> Iterator[Path]:
     yield from cloud_identity.files(settings)
     yield cloud_identity.release_signer_file(settings)
     yield rest_formats.partition_file(settings)
+    yield metrics_address.partition_file(settings)
     yield from map(Path, dataclasses.astuple(settings.platform))
     yield from map(Path, dataclasses.astuple(settings.owner))
     yield Path(settings.admission_policy_file).parent  # the owner may add a policy at any time

@@ -22,6 +22,7 @@ from hsm_pool.client.errors import CallIndefinite, PoolUnreachable
 from hsm_pool.client.pool import Pool
 from hsm_pool.client.region_files import condition
 from hsm_pool.client.region_pair import RegionPair, region_directories
+from hsm_pool.common import metrics_address
 from hsm_pool.common.inner_channels import DIRECT
 from hsm_pool.errors import AvailabilityError, MHSMError
 from hsm_pool.node.supervision.process_facts import local_supervisor, signal_descendant, signal_own
@@ -315,7 +316,7 @@ def serves(status: pool_pb2.GetPartitionStatusResponse | None) -> bool:
 
 def _metrics(endpoint: str) -> str:
     with contextlib.closing(http.client.HTTPConnection(endpoint, timeout=_STATUS_SECONDS)) as connection:
-        connection.request("GET", "/metrics")
+        connection.request("GET", metrics_address.LOCAL_PATH)
         return connection.getresponse().read(_METRICS_BYTES_MAX).decode(errors="replace")
 
 

@@ -23,7 +23,11 @@ def test_suggestions_repeat_the_data_directory_where_it_is_an_option(
 ) -> None:
     """After ``--``, it would be an argument of the user's program."""
     entry = SimpleNamespace(
-        is_here=True, endpoint="127.0.0.1:3", rest_endpoint="127.0.0.1:1", metrics_endpoint="127.0.0.1:2"
+        is_here=True,
+        endpoint="127.0.0.1:3",
+        rest_endpoint="127.0.0.1:1",
+        index=0,
+        metrics_endpoint="127.0.0.1:2",
     )
     gateway = SimpleNamespace(hsm_url="", proxy_url="")
     connection: Any = SimpleNamespace(partitions=[entry], rest=True, gateway=gateway, payment=None)

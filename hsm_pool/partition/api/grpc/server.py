@@ -19,7 +19,7 @@ from google.protobuf.descriptor import ServiceDescriptor
 from grpc_health.v1 import health_pb2_grpc
 
 from hsm_pool import limits
-from hsm_pool.common import keepalive
+from hsm_pool.common import keepalive, metrics_address
 from hsm_pool.common.settings import Identity, PartitionSettings, listened_on
 from hsm_pool.common.threads import WorkerPool
 from hsm_pool.partition.api.connection_budget import connection_budget
@@ -154,8 +154,9 @@ class PlaneServers:
         log = partition.audit.log
         metrics = PartitionMetrics(partition, services.queues)
         self._tracing = _tracing(settings)
-        self._metrics_endpoint, self._registry = settings.metrics_endpoint, metrics.registry
-        self._metrics_listener: MetricsListener | None = None
+        self._metrics = metrics
+        self._metrics_endpoints = metrics_address.endpoints(settings)
+        self._metrics_listeners: list[MetricsListener] = []
         self.observer = observer = CallObserver(metrics.calls, self._tracing)
         self._rate_limiter = CallRateLimiter(settings.index, log)
         self._watches: list[RequestReader | UnreadResponses] = []
@@ -304,8 +305,9 @@ class PlaneServers:
         for server, _ in self._servers:
             server.start()
         self._sweeper.start()
-        with listening(self._metrics_endpoint):
-            self._metrics_listener = MetricsListener(self._metrics_endpoint, self._registry)
+        for endpoint in self._metrics_endpoints:
+            with listening(endpoint):
+                self._metrics_listeners.append(MetricsListener(endpoint, self._metrics))
 
     def close(self) -> None:
         """Stop listening and wait a limited time for calls in progress."""
@@ -322,8 +324,8 @@ class PlaneServers:
         for watch in self._watches:
             watch.close()
         self._rate_limiter.close()
-        if self._metrics_listener:
-            self._metrics_listener.close()
+        for listener in self._metrics_listeners:
+            listener.close()
         if self._tracing:
             self._tracing.close()
 

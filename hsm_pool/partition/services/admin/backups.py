@@ -46,7 +46,7 @@ from hsm_pool.partition.core.objects import lifecycle, object_names, pool_limits
 from hsm_pool.partition.core.objects.ids import ObjectId
 from hsm_pool.partition.core.state import State, View
 from hsm_pool.partition.deadline import boot_time
-from hsm_pool.partition.runtime import backup_keys
+from hsm_pool.partition.runtime import backup_keys, last_backup
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.serving import Serving
 from hsm_pool.partition.services.pipeline import mutations, named_objects, values
@@ -212,7 +212,9 @@ class Backups:
             backup.finished = True
             digests = [backup.digests[index] for index in range(len(backup.parts))]
             manifest = canonical(backup.sealer.manifest(backup.snapshot, digests))
-            return FinishedBackup(manifest, sorted(backup.unreadable))
+            finished = FinishedBackup(manifest, sorted(backup.unreadable))
+        last_backup.record(self._partition.settings)
+        return finished
 
     def _make_room(self) -> None:
         """Drop finished and expired snapshots, and then the least recently used one if no slot is free."""

@@ -40,6 +40,7 @@ from hsm_pool.partition.core.model import (
 )
 from hsm_pool.partition.crypto.key_generation import generate
 from hsm_pool.partition.deadline import Deadline
+from hsm_pool.partition.runtime import last_backup
 from hsm_pool.partition.services.admin.backups import Backups
 from hsm_pool.partition.services.keys.crypto import Crypto
 from hsm_pool.partition.services.pipeline import call as call_module
@@ -157,6 +158,7 @@ def test_backup_reports_the_sequence_of_its_snapshot(monkeypatch: pytest.MonkeyP
         audit=SimpleNamespace(newest_checkpoints=list),
         noted_checkpoints=list,
     )
+    monkeypatch.setattr(last_backup, "record", lambda _: None)
     backups, backup_id = Backups(cast("Any", partition)), "b" * 32
     backups.start(call_of(WHO, "/mhsm.backup.v1.BackupService/StartBackup"), backup_id)
     backups.read_part(backup_id, 0)
