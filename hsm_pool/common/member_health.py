@@ -6,7 +6,7 @@ from enum import StrEnum
 
 
 class MemberHealth(StrEnum):
-    """The names match the mhsm.pool.v1.MemberHealth enum. Better states come first."""
+    """The values appear in responses and JSON. Better states come first."""
 
     HEALTHY = "HEALTHY"
     """It completes a linearizable read, so it is up to date and in contact with a quorum."""

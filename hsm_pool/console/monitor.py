@@ -17,10 +17,12 @@ from pathlib import Path
 from typing import Any, Final
 
 from fabric_controller import journal
-from hsm_pool.cli.pool.status_command import process_state, read_regions, read_status_rows
+from hsm_pool.cli.pool import redundancy
+from hsm_pool.cli.pool.partition_status import PartitionStatus, process_state, read_regions, read_status_rows
 from hsm_pool.client.connection import Connection, PartitionConnection
 from hsm_pool.client.region_pair import Status
 from hsm_pool.common import metrics_address
+from hsm_pool.common.member_health import MemberHealth
 from hsm_pool.common.regular_files import read_own_file
 from hsm_pool.common.threads import try_start
 from hsm_pool.console.clients import ADMINISTRATOR, Clients
@@ -45,13 +47,17 @@ _FILE_BYTES_MAX: Final = 8 * 1024 * 1024
 _COMMANDS_SHOWN: Final = 8
 _JOURNAL_LINES_READ: Final = 200
 _EVENTS_MAX: Final = 50
+_STORE_STATES: Final = {
+    MemberHealth.HEALTHY: "running",
+    MemberHealth.NO_QUORUM: "without a quorum",
+    MemberHealth.UNREACHABLE: "unreachable",
+}
 _METRIC = re.compile(rb"^mhsm_service_api_latency_milliseconds_(count|sum)\{.*\} (\S+)$", re.MULTILINE)
 
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    status: Mapping[str, Any]
-    """The partition's row in ``mhsm status --json``."""
+    status: PartitionStatus
     state: str
     """The partition's state from ``status`` in lower case, or one of two states that the console adds.
 
@@ -91,6 +97,7 @@ class Sample:
     traffic: Traffic | None = None
     problem: Problem | None = None
     replication: Status = field(default_factory=Status)
+    health: redundancy.Redundancy = field(default_factory=redundancy.Redundancy)
 
 
 @dataclass(frozen=True, slots=True)
@@ -177,16 +184,25 @@ class Monitor:
     def _sample(self, meter: _Meter) -> Sample:
         try:
             connection = self._clients.connection()
-            rows = read_status_rows(self._clients.pool(ADMINISTRATOR, _CALL_SECONDS), connection)
+            pool = self._clients.pool(ADMINISTRATOR, _CALL_SECONDS)
+            rows = read_status_rows(pool, connection)
+            health = redundancy.check(pool, connection, rows)
             replication = read_regions(connection)
         except EXPECTED as error:
             return Sample(time.time(), problem=problem_of(error))
         controller, reported = _controller(connection)
         nodes = tuple(
-            _node(entry, row, reported.get(entry.index, {}))
+            _node(entry, row, health, reported.get(entry.index, {}))
             for entry, row in zip(connection.partitions, rows, strict=True)
         )
-        return Sample(time.time(), nodes, controller, meter.read(connection, nodes), replication=replication)
+        return Sample(
+            time.time(),
+            nodes,
+            controller,
+            meter.read(connection, nodes),
+            replication=replication,
+            health=health,
+        )
 
 
 def changes(before: Sample, after: Sample) -> list[Event]:
@@ -194,7 +210,7 @@ def changes(before: Sample, after: Sample) -> list[Event]:
         return [Event(after.at, "The pool has started" if after.nodes else "The pool has stopped")]
     texts = []
     for index, (old, new) in enumerate(zip(before.nodes, after.nodes, strict=True)):
-        starts = old.status["incarnation"], new.status["incarnation"]
+        starts = old.status.incarnation, new.status.incarnation
         if None not in starts and starts[0] != starts[1]:
             texts.append(f"Partition {index} restarted")
         if old.state != new.state:
@@ -209,16 +225,23 @@ def changes(before: Sample, after: Sample) -> list[Event]:
     return [Event(after.at, text) for text in texts]
 
 
-def _node(entry: PartitionConnection, row: Mapping[str, Any], reported: Mapping[str, Any]) -> Node:
-    state = row["state"].lower()
-    if state == "serving" and not row["fresh"]:
+def _node(
+    entry: PartitionConnection,
+    row: PartitionStatus,
+    health: redundancy.Redundancy,
+    reported: Mapping[str, Any],
+) -> Node:
+    state = row.state.lower()
+    if state == "serving" and not row.fresh:
         state = "no lease"
     elif state == "unreachable" and process_state(entry.process_ids.get("partition")) == "paused":
         state = "paused"
+    store_state = "unknown"
     if entry.is_here:
         store_state = process_state(entry.process_ids.get("store_member"))
-    else:
-        store_state = "running" if row["store_version"] else "unknown"
+    for member in health.store_members:
+        if member.index == entry.index and store_state in {"running", "unknown"}:
+            store_state = _STORE_STATES.get(member.health, store_state)
     version = reported.get("firmware_version")
     housekeeper = state == "serving" and reported.get("housekeeper") is True
     return Node(
@@ -236,7 +259,7 @@ def _controller(connection: Connection) -> tuple[Controller, dict[int, Mapping[s
     from fabric_controller import controller  # it cannot be imported on Windows
 
     directory = Path(connection.fabric_controller["data_directory"])
-    state = process_state(connection.fabric_controller["process_id"])
+    state: str = process_state(connection.fabric_controller["process_id"])
     if state == "running" and not controller.is_alive(directory):
         state = "not responding"
     document = controller.read_status_file(directory)
@@ -283,9 +306,9 @@ class _Meter:
         requests = milliseconds = 0.0
         compared = False
         for entry, node in zip(connection.partitions, nodes, strict=True):
-            incarnation = node.status["incarnation"]
+            incarnation = node.status.incarnation
             totals = _scrape(entry.metrics_endpoint) if entry.metrics_endpoint and incarnation else None
-            if totals is None:
+            if totals is None or incarnation is None:
                 continue
             if before := self._totals.get(entry.index):
                 compared = True

@@ -11,7 +11,7 @@ from typing import Final
 
 from hsm_pool.console.monitor import HISTORY_SECONDS, Event, Sample
 
-_GAP_SECONDS: Final = 5.0
+_GAP_SECONDS: Final = 8.0
 """The time between two samples at which the chart shows a gap. Sampling stops while no page is open."""
 _HEIGHT: Final = 100
 
@@ -67,7 +67,7 @@ def _lane(steps: Sequence[tuple[float, float, Sample]], index: int) -> list[Span
     for start, end, sample in steps:
         state, incarnation = "unreachable", None
         if sample.nodes:
-            state, incarnation = sample.nodes[index].state, sample.nodes[index].status["incarnation"]
+            state, incarnation = sample.nodes[index].state, sample.nodes[index].status.incarnation
         if previous and incarnation and incarnation != previous:
             state = "restarted"  # between two samples
         previous = incarnation

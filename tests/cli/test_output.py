@@ -23,7 +23,7 @@ from hsm_pool.cli.common.options import CommonOptions
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.keys.key_output import show_keys
 from hsm_pool.cli.main import mhsm
-from hsm_pool.cli.pool import pools_command, setup_command, status_command
+from hsm_pool.cli.pool import pools_command, redundancy, setup_command, status_command
 from hsm_pool.client.region_pair import Status
 from hsm_pool.common.audit_record import AuditRecord
 from hsm_pool.node.etcd import etcd_binary
@@ -166,6 +166,7 @@ def test_status_watch_flushes_each_update_to_a_pipe(monkeypatch: pytest.MonkeyPa
             raise KeyboardInterrupt
 
     monkeypatch.setattr(status_command, "read_status_rows", lambda *_: [])
+    monkeypatch.setattr(redundancy, "check", lambda *_: redundancy.Redundancy())
     monkeypatch.setattr(status_command, "read_regions", lambda _: Status())
     monkeypatch.setattr(status_command.time, "sleep", pause)
     # Output that is not flushed does not reach the pipe.

@@ -16,6 +16,7 @@ from hsm_pool.cli.audit import audit_commands
 from hsm_pool.cli.common.terminal import escape
 from hsm_pool.cli.main import main
 from hsm_pool.cli.pool import status_command
+from hsm_pool.cli.pool.partition_status import PartitionStatus
 from hsm_pool.common.audit_record import AuditRecord
 from tests.in_process.pool import InProcessPool
 from tests.support.running_pool import ROOT
@@ -114,7 +115,7 @@ def test_audit_records_and_status_cells_are_escaped(capsys: pytest.CaptureFixtur
     assert_escaped(capsys.readouterr().out)
     console = Console(width=2000)
     row = {field: TEXT for _, field in status_command.COLUMNS} | {"process_ids": {}}
-    console.print(status_command.table([row], console))
+    console.print(status_command.table([PartitionStatus(**row)], console))
     assert_escaped(capsys.readouterr().out)
 
 

@@ -96,6 +96,11 @@ RULES: tuple[tuple[str, str], ...] = (
     (r'"failures": <failures>', r'"failures": \{[^}]*\}'),
     # On a busy machine, mhsm up prints what it is waiting for.
     ("", r"^(?:! )?waiting: .*\n"),
+    # On a busy machine, a lease may lapse or a health check may time out.
+    ("", r"^(?:[|!] )?(?:failure tolerance:|etcd members:|etcd member \d at) .*\n"),
+    ("", r"^! next: mhsm help trouble\n"),
+    (r'"\1": <\1>', r'"(failure_tolerance|health)": [^,}\n]+'),
+    (r'\1"problems": <problems>', r'("store_members": \[[^\]]*\],[\s:]*)"problems": \[[^\]]*\]'),
     # Depends on who started the pool and which users are available.
     (r'"users": <users>', r'"users": \{[^{}]*\{[^{}]*\}[^{}]*\}'),
     # Fields of JSON.

@@ -9,6 +9,7 @@ import shlex
 import subprocess
 from collections.abc import Iterator
 from contextlib import closing
+from dataclasses import replace
 from datetime import UTC, datetime
 
 import click
@@ -726,7 +727,7 @@ def test_ceremonies_are_not_requested_from_partitions_without_a_lease(console, m
     asked = set()
 
     def read_rows(*arguments):
-        return [row | {"fresh": row["index"] not in without_lease} for row in read_status_rows(*arguments)]
+        return [replace(row, fresh=row.index not in without_lease) for row in read_status_rows(*arguments)]
 
     def record(client, partition):
         asked.add(partition)

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from typing import Any, NamedTuple
+from collections.abc import Mapping
+from typing import NamedTuple
 
 from hsm_pool import limits
-from hsm_pool.client.connection import Connection
 
 
 class Reading(NamedTuple):
@@ -31,13 +30,3 @@ def skew_seconds(readings: Mapping[int, Reading], index: int) -> float | None:
     gaps = [max(0.0, own.low - other.high) + min(0.0, own.high - other.low) for other in others]
     nearest = min(gaps, key=abs)
     return round(nearest, 1) if abs(nearest) > limits.CLOCK_SKEW_SECONDS_MAX else 0.0
-
-
-def lines(connection: Connection, rows: list[dict[str, Any]]) -> Iterator[str]:
-    for entry, row in zip(connection.partitions, rows, strict=True):
-        if seconds := row["clock_skew_seconds"]:
-            direction = "ahead of" if seconds > 0 else "behind"
-            yield (
-                f"partition {entry.index}: the clock of {entry.endpoint.rpartition(':')[0]} is "
-                f"{abs(seconds):.1f} s {direction} the others that respond; synchronize the clocks with NTP"
-            )

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 from hsm_pool.cli.pool.start_failures import RECOVER
 from hsm_pool.common.fault_cause import FaultCause
 from hsm_pool.partition.firmware import canary
+
+if TYPE_CHECKING:
+    from hsm_pool.cli.pool.partition_status import PartitionStatus
 
 REASON: Final = "NO_PARTITION_CAN_SERVE"
 """The ``error.reason`` of ``mhsm up --json``."""
@@ -31,57 +34,45 @@ class Outage:
         return LAST_RESORT
 
 
-def find(rows: list[dict[str, Any]], directory: Path) -> Outage | None:
+def find(rows: list[PartitionStatus], directory: Path) -> Outage | None:
     """Return the outage that the partitions' status rows show, if any."""
-    states = {row["state"] for row in rows}
-    if any(row["state"] == "SERVING" and row["fresh"] for row in rows):
+    states = {row.state for row in rows}
+    if any(row.can_serve for row in rows):
         return None
     if "SERVING" not in states and states & _EXPECTED_STATES:
         return None
     message = "no partition can serve"
-    permanent = 2 * sum(row["store_disk_lost"] for row in rows) > len(rows)
-    if states == {"QUARANTINED"} and all(map(has_bad_data, rows)):
+    permanent = 2 * sum(row.store_disk_lost for row in rows) > len(rows)
+    if states == {"QUARANTINED"} and all(row.has_bad_data for row in rows):
         message += ": all are quarantined, which neither a restart nor a replacement repairs"
         permanent = True
     patch = latest_patch(directory)
     return Outage(with_patch(message, patch), permanent, patch)
 
 
-def has_firmware_fault(row: dict[str, Any]) -> bool:
-    """Return whether a partition reports a fault of its code. The reason then includes the remedy."""
-    return bool(row["cause"] == FaultCause.FAULTY_FIRMWARE)
-
-
-def has_bad_data(row: dict[str, Any]) -> bool:
-    """Return whether a partition is quarantined for a reason that other firmware cannot remove."""
-    if row["state"] != "QUARANTINED":
-        return False
-    return row["cause"] not in {FaultCause.FAULTY_FIRMWARE, FaultCause.UNREADABLE_RECORD}
-
-
-def unreadable_record_steps(rows: list[dict[str, Any]], directory: Path) -> list[str]:
+def unreadable_record_steps(rows: list[PartitionStatus], directory: Path) -> list[str]:
     """Return the remedy for the partitions that an unreadable record has stopped, if there are any."""
-    if not any(row["cause"] == FaultCause.UNREADABLE_RECORD for row in rows):
+    if not any(row.cause == FaultCause.UNREADABLE_RECORD for row in rows):
         return []
     return [_decoder_remedy(rows, _active_versions(directory))]
 
 
-def unreadable_version_steps(rows: list[dict[str, Any]], directory: Path) -> list[str]:
+def unreadable_version_steps(rows: list[PartitionStatus], directory: Path) -> list[str]:
     """Return the remedies for unreadable versions, with other firmware first if the partitions disagree."""
-    if not any(row["unreadable_versions"] for row in rows):
+    if not any(row.unreadable_versions for row in rows):
         return []
     steps = ["mhsm backup create --output DIRECTORY", "mhsm help backup"]
     versions = _active_versions(directory)
-    serving = [row for row in rows if row["state"] == "SERVING"]
-    counts = {row["unreadable_versions"] for row in serving}
-    serving_versions = {versions[row["index"]] for row in serving if row["index"] in versions}
+    serving = [row for row in rows if row.state == "SERVING"]
+    counts = {row.unreadable_versions for row in serving}
+    serving_versions = {versions[row.index] for row in serving if row.index in versions}
     if len(counts) < 2 or len(serving_versions) < 2:
         return steps
     return [_decoder_remedy(rows, versions), *steps]
 
 
-def _decoder_remedy(rows: list[dict[str, Any]], versions: dict[int, int]) -> str:
-    serving = [row["index"] for row in rows if row["state"] == "SERVING"]
+def _decoder_remedy(rows: list[PartitionStatus], versions: dict[int, int]) -> str:
+    serving = [row.index for row in rows if row.state == "SERVING"]
     allows_rollback = any(canary.can_roll_back(index, versions, serving) for index in versions)
     remedy = canary.remedy("UNREADABLE", allows_rollback=allows_rollback)
     return f"the firmware may be unable to read valid data: {remedy.clause}"

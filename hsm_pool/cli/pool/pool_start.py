@@ -18,6 +18,7 @@ from hsm_pool.client import region_files
 from hsm_pool.client.command_failures import STILL_STARTING
 from hsm_pool.client.connection import NoConnection, PoolElsewhere, load_connection
 from hsm_pool.cloud import settings as cloud_settings
+from hsm_pool.common.settings import listened_on
 from hsm_pool.limits import START_SECONDS_DEFAULT
 from hsm_pool.node.provisioning import ports
 from hsm_pool.node.supervision import partition_states
@@ -37,6 +38,9 @@ A start that takes longer indicates a busy machine or a problem, so polling then
 """
 _PORT_SECONDS = 5.0
 """How long to wait for another process to release a port."""
+_FAULT_SECONDS = 10.0
+"""How long this machine's partition may listen but be unreachable before a background start fails."""
+_OWN_DIRECTORY = "use the data directory that was created for this machine"
 _END_SECONDS = 40.0
 _CONTROLLER_SECONDS = 10.0
 _MEBIBYTE = 1024 * 1024
@@ -86,6 +90,7 @@ class PoolStart:
         self.joined = self._is_supervised()
         self.awaited: list[str] = []
         """The hosts of a three-machine pool's other machines, if the start waits for one of them."""
+        self.warnings: tuple[str, ...] = ()
         self.serves = False
         """Whether a partition had a lease when the pool became ready."""
         self.has_lost_disk = False
@@ -183,22 +188,30 @@ class PoolStart:
             NotStarted: The wait timed out, or more than one node failed to start.
         """
         from hsm_pool.cli.pool.start_readiness import Readiness  # slow: imported while the supervisor starts
+        from hsm_pool.common.probes import ConnectionFault
 
         began = time.monotonic()
+        faultless_at = began
         with closing(Readiness()) as readiness:
             while (elapsed := time.monotonic() - began) < self._timeout_seconds:
                 self._check_not_attached()
                 waits_for = "the processes are being started"
+                fault = None
                 if connection := self._connection():
                     if region_files.condition(self._directory) != "running":
                         return []
-                    states, waits_for, awaited, self.serves, self.has_lost_disk = readiness.check(
+                    progress = readiness.check(
                         connection,
                         first_only=first_only and self.failed_node is None,
                         skipped=self.failed_node,
                     )
-                    if states is not None:
-                        self.awaited = list(awaited)
+                    waits_for = progress.waits_for
+                    fault = progress.fault
+                    if (states := progress.states) is not None:
+                        self.awaited = list(progress.awaited_machines)
+                        self.warnings = progress.warnings
+                        self.serves = progress.serves
+                        self.has_lost_disk = progress.has_lost_disk
                         if self.failed_node is not None and readiness.is_ready(connection, self.failed_node):
                             self.failed_node = None
                             self.node_failure = ""
@@ -207,8 +220,28 @@ class PoolStart:
                 self.on_progress(waits_for)
                 self._check_supervisor()
                 self._check_processes()
+                # A name may be registered only after its machine or container has started.
+                if fault in {None, ConnectionFault.LOOKUP_FAILED} or self.attached:
+                    faultless_at = time.monotonic()
+                elif time.monotonic() - faultless_at > _FAULT_SECONDS:
+                    break
                 time.sleep(_EARLY_POLL_SECONDS if elapsed < _EARLY_SECONDS else _POLL_SECONDS)
-        raise self._with_way_back(self._timed_out(waits_for))
+        if fault:
+            steps = "check this machine's name, address and data directory\nmhsm help trouble"
+            raise NotStarted(waits_for, steps if self.attached else f"{steps}\nmhsm down", permanent=False)
+        raise self._with_way_back(self._timed_out("; ".join([waits_for, *self._network_problems()])))
+
+    def _network_problems(self) -> list[str]:
+        """Describe the failed links and etcd members that may keep one machine of three from starting."""
+        from hsm_pool.cli.pool import partition_status, redundancy
+        from hsm_pool.client.pool import Pool
+
+        connection = self._connection()
+        if connection is None or not connection.is_machine_directory:
+            return []
+        with Pool(connection, connection.observer) as pool:
+            found = redundancy.check(pool, connection, partition_status.read_status_rows(pool, connection))
+        return [each.message for each in found.problems if each.component in {"link", "store_member"}]
 
     def _with_way_back(self, failure: NotStarted) -> NotStarted:
         """Add the latest patch and the recovery guide, unless this is the pool's first start."""
@@ -275,10 +308,7 @@ class PoolStart:
     def _await_ports(self) -> None:
         endpoints = ports.endpoints_in(self._directory)
         if foreign := ports.first_foreign(endpoints):
-            raise NotStarted(
-                f"{foreign} is not an address of this machine",
-                "use the data directory that was created for this machine",
-            )
+            raise NotStarted(f"{foreign} is not an address of this machine", _OWN_DIRECTORY)
         rest_port = ports.rest_port(self._directory)
         if rest_port:
             endpoints.append(f"127.0.0.1:{rest_port}")
@@ -300,6 +330,11 @@ class PoolStart:
                 raise NotStarted(why, next_steps)
             self.on_progress(f"waiting for port {taken.endpoint}")
             time.sleep(_POLL_SECONDS)
+        if any(listened_on(endpoint) != endpoint for endpoint in endpoints):  # any machine can bind a name
+            from hsm_pool.cli.pool.reachability import find_running_copy
+
+            if (copy := find_running_copy(self._directory)) and not self._is_supervised():
+                raise NotStarted(f"this partition already runs on another machine, at {copy}", _OWN_DIRECTORY)
 
     def _is_supervised(self) -> bool:
         return supervisor_process_id(self._directory) is not None

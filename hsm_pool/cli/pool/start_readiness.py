@@ -6,9 +6,12 @@ This module loads gRPC, so ``mhsm up`` imports it only after it has started the 
 from __future__ import annotations
 
 import socket
+import time
 from typing import TYPE_CHECKING, NamedTuple
 
+from hsm_pool.cli.pool import reachability
 from hsm_pool.client.pool import Pool
+from hsm_pool.common.probes import ConnectionFault
 from hsm_pool.common.settings import listened_on
 from hsm_pool.errors import MHSMError
 from mhsm.enclave.v1 import enclave_pb2
@@ -27,6 +30,8 @@ _READY = {
 }
 _CALL_SECONDS = 1.0
 _SILENT = "it does not respond yet"
+_DISK_REPORT_SECONDS = 2.0
+"""How long a partition must run before a machine that has lost its disk is expected to have told it."""
 
 
 class Progress(NamedTuple):
@@ -39,6 +44,10 @@ class Progress(NamedTuple):
     """Whether a partition was seen with a lease."""
     has_lost_disk: bool = False
     """Whether this is one machine of three, whose etcd member stays down."""
+    fault: ConnectionFault | None = None
+    """Why a partition that listens on this machine cannot be reached at its address."""
+    warnings: tuple[str, ...] = ()
+    """Why the awaited machines cannot be reached, unless they merely refuse the connection."""
 
 
 class Readiness:
@@ -52,6 +61,10 @@ class Readiness:
         self._clients: dict[int, Pool] = {}
         self._statuses: dict[int, pool_pb2.GetPartitionStatusResponse] = {}
         """The responses to the current check."""
+        self._faults: dict[int, ConnectionFault] = {}
+        """The failures of the current check, other than slowness."""
+        self._lost_disks: set[int] = set()
+        self._responds_since: float | None = None
 
     def close(self) -> None:
         while self._clients:
@@ -64,6 +77,7 @@ class Readiness:
         """
         states: list[PartitionState.ValueType] = []
         self._statuses.clear()
+        self._faults.clear()
         for entry in filter(lambda entry: entry.is_here, connection.partitions):
             if entry.index == skipped:
                 continue
@@ -73,9 +87,9 @@ class Readiness:
             if state and entry.store_disk_lost and connection.is_machine_directory:
                 return Progress([state], has_lost_disk=True)
             if state not in _READY:
-                if state and (awaited := self._unreachable_machines(connection)):
-                    return Progress([state], awaited_machines=awaited)
-                return Progress(None, f"partition {entry.index}: {what}")
+                if state and (waiting := self._await_machines(connection, state)):
+                    return waiting
+                return Progress(None, f"partition {entry.index}: {what}", fault=self._faults.get(entry.index))
             states.append(state)
             if first_only:
                 return Progress(states)
@@ -99,22 +113,34 @@ class Readiness:
         others = (entry for entry in connection.partitions if not entry.is_here)
         return [self._state(connection, entry.index)[0] for entry in others]
 
-    def _unreachable_machines(self, connection: Connection) -> tuple[str, ...]:
-        """Return the host addresses of the pool's other machines if all of them are unreachable.
+    def _await_machines(self, connection: Connection, state: PartitionState.ValueType) -> Progress | None:
+        """Return the result of the start if all other machines are unreachable, and otherwise None.
 
-        Return an empty tuple if at least one responds, because one other machine is enough for this machine's
-        etcd member to form a quorum. A machine that has lost its disk does not count.
+        One other machine is enough for this machine's etcd member to form a quorum, even if it is slow. A
+        machine that has lost its disk does not count.
         """
-        lost = {index for status in self._statuses.values() for index in status.lost_disks}
-        others = [entry for entry in connection.partitions if not entry.is_here and entry.index not in lost]
-        if any(self._state(connection, entry.index)[0] for entry in others):
-            return ()
-        return tuple(entry.endpoint.rpartition(":")[0] for entry in others)
+        if self._responds_since is None:
+            self._responds_since = time.monotonic()
+        if time.monotonic() - self._responds_since < _DISK_REPORT_SECONDS:
+            return None
+        hosts = []
+        warnings = []
+        for entry in connection.partitions:
+            if entry.is_here or entry.index in self._lost_disks:
+                continue
+            other_state, what = self._state(connection, entry.index)
+            fault = self._faults.get(entry.index)
+            if other_state or not (fault or reachability.is_proxied(entry.endpoint)):
+                return None
+            hosts.append(entry.endpoint.rpartition(":")[0])
+            if fault is not ConnectionFault.REFUSED:
+                warnings.append(f"machine {entry.index}: {what}")
+        return Progress([state], awaited_machines=tuple(hosts), warnings=tuple(warnings)) if hosts else None
 
     def _state(self, connection: Connection, index: int) -> tuple[PartitionState.ValueType | None, str]:
         """Return a partition's state (None if it does not respond) and a description of it."""
+        entry = connection.partitions[index]
         if index not in self._clients:
-            entry = connection.partitions[index]
             if entry.is_here and not _listens(entry.endpoint):
                 return None, _SILENT
             self._clients[index] = Pool(
@@ -124,7 +150,14 @@ class Readiness:
             status = self._clients[index].partition_status(index)
         except MHSMError:
             self._clients.pop(index).close()  # it would wait before it reconnects
-            return None, _SILENT
+            if reachability.is_proxied(entry.endpoint):
+                return None, reachability.PROXIED
+            fault = reachability.find_fault(connection, entry)
+            if fault is None or fault is ConnectionFault.SLOW:
+                return None, _SILENT
+            self._faults[index] = fault
+            return None, f"it cannot be reached at {reachability.describe(entry, fault)}"
+        self._lost_disks.update(status.lost_disks)
         self._statuses[index] = status
         name = enclave_pb2.PartitionState.Name(status.state).removeprefix("PARTITION_STATE_").lower()
         return status.state, f"{name}, {status.state_reason}" if status.state_reason else name
@@ -149,7 +182,7 @@ def accepts_connections(url: str) -> bool:
 
 
 def _listens(endpoint: str) -> bool:
-    host, _, port = endpoint.rpartition(":")
+    host, _, port = listened_on(endpoint).rpartition(":")
     try:
         socket.create_connection((host, int(port)), _CALL_SECONDS).close()
     except OSError:

@@ -182,12 +182,12 @@ def _report_outage(
         return
     if start.serves or start.awaited or set(states) <= {PARTITION_STATE_LOCKED, PARTITION_STATE_PROVISIONED}:
         return
-    from hsm_pool.cli.pool import status_command
+    from hsm_pool.cli.pool import diagnosis, partition_status
     from hsm_pool.client.pool import Pool
 
     connection = load_connection(directory)
     with Pool(connection, connection.observer) as pool:
-        rows = status_command.read_status_rows(pool, connection)
+        rows = partition_status.read_status_rows(pool, connection)
     found = outage.find(rows, directory)
     if found is None:
         return
@@ -196,9 +196,9 @@ def _report_outage(
         steps = ["mhsm status", protective]
     elif not found.permanent:
         remedy = outage.unreadable_record_steps(rows, directory) or ["mhsm status"]
-        steps = [*status_command.next_steps(rows, {}), *remedy, *steps]
+        steps = [*diagnosis.next_steps(rows, {}), *remedy, *steps]
     failure = Failure(found.message, "\n".join(steps), UNREACHABLE, reason=outage.REASON)
-    failure.details = tuple(f"partition {row['index']}: {row['reason']}" for row in rows if row["reason"])
+    failure.details = tuple(f"partition {row.index}: {row.reason}" for row in rows if row.reason)
     if found.permanent:
         raise failure
     _fail_unless_attached(start, failure)

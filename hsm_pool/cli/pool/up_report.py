@@ -79,6 +79,8 @@ def report_started(
     else:
         _warn_about_other_firmware(directory)
     _warn_about_issuer_directories(directory)
+    for warning in start.warnings:
+        echo(f"warning: {warning}", err=True)
     report(
         {
             "made": created,
@@ -115,12 +117,12 @@ def report_started(
 
 
 def _quarantine_steps(directory: Path) -> list[str]:
-    from hsm_pool.cli.pool import outage, status_command  # slow, and rarely needed
+    from hsm_pool.cli.pool import outage, partition_status  # slow, and rarely needed
     from hsm_pool.client.pool import Pool
 
     connection = load_connection(directory)
     with Pool(connection, connection.observer) as pool:
-        rows = status_command.read_status_rows(pool, connection)
+        rows = partition_status.read_status_rows(pool, connection)
     return outage.unreadable_record_steps(rows, directory)
 
 
@@ -160,7 +162,8 @@ def _warn_about_issuer_directories(directory: Path) -> None:
 
 def _machine_hints(state: str, awaited: list[str]) -> str:
     if awaited:
-        return f"it waits for another machine: mhsm up on {' or '.join(awaited)}"
+        # Not "or": a machine that is off may have lost its disk, and then cannot complete a quorum.
+        return f"it waits for another machine: mhsm up on {' and '.join(awaited)}"
     with_operators = "with the operator's directory, from any machine"
     return {
         "PROVISIONED": f"activate the pool {with_operators}\nmhsm help machines",

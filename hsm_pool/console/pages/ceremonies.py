@@ -6,14 +6,18 @@ Officers submit their shares with the mhsm command, never through the console.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Any, Final
 
 from starlette.responses import Response
 
-from hsm_pool.cli.pool.status_command import has_lost_all_leases, read_status_rows, ready_for_queries
+from hsm_pool.cli.pool.partition_status import (
+    PartitionStatus,
+    has_lost_all_leases,
+    read_status_rows,
+    ready_for_queries,
+)
 from hsm_pool.cli.security_domain import ceremony_progress
 from hsm_pool.cli.security_domain.attempts import common_name
 from hsm_pool.cli.security_domain.begin_ceremony_commands import require_no_ceremony
@@ -62,12 +66,12 @@ class _Domain:
     """Each officer's name and thumbprint."""
 
 
-def _domain_in_force(pool: Pool, row: Mapping[str, Any]) -> _Domain:
+def _domain_in_force(pool: Pool, row: PartitionStatus) -> _Domain:
     call: calls.Call[Any] = calls.get_ceremony()  # its own parser returns only the ceremony
-    response = pool.call(replace(call, parse=lambda whole: whole), row["index"])
+    response = pool.call(replace(call, parse=lambda whole: whole), row.index)
     certificates = response.officer_certificates_der
     named = [(common_name(der), officers.parse_officer(der).thumbprint) for der in certificates]
-    return _Domain(response.generation, row["required"], named)
+    return _Domain(response.generation, row.required or 0, named)
 
 
 def _progress(ceremony: security_domain_pb2.Ceremony, clients: Clients) -> _Progress:
@@ -116,16 +120,16 @@ def _show(visit: Visit) -> Response:
         pool.get_ceremony(ready[0] if ready else 0)  # raises the error that the page shows
     active = [each for each in found.values() if not isinstance(each, str) and not each.complete]
     not_checked = [
-        row["index"] for row in rows if row["index"] not in ready or isinstance(found.get(row["index"]), str)
+        row.index for row in rows if row.index not in ready or isinstance(found.get(row.index), str)
     ]
     # A serving partition has the newest security domain; a locked one may have missed a change.
-    activated = [row for state in ("SERVING", "DRAINED", "LOCKED") for row in rows if row["state"] == state]
-    readable = [row for row in activated if row["index"] not in not_checked]
+    activated = [row for state in ("SERVING", "DRAINED", "LOCKED") for row in rows if row.state == state]
+    readable = [row for row in activated if row.index not in not_checked]
     return visit.render(
         "ceremonies.html",
         domain=_domain_in_force(pool, readable[0]) if readable else None,
         not_checked=not_checked,
-        states={row["state"] for row in rows},
+        states={row.state for row in rows},
         ceremonies=[_progress(ceremony, visit.clients) for ceremony in active],
     )
 
@@ -135,7 +139,7 @@ def _partition(visit: Visit, state: str) -> int:
     visit.section = "ceremonies"
     pool = visit.pool(ADMINISTRATOR, _POLL_SECONDS)
     rows = read_status_rows(pool, visit.clients.connection())
-    return next((row["index"] for row in rows if row["state"] == state and not row["store_disk_lost"]), 0)
+    return next((row.index for row in rows if row.state == state and not row.store_disk_lost), 0)
 
 
 def _idle_pool(visit: Visit) -> Pool:
@@ -183,7 +187,7 @@ def _unlock(visit: Visit) -> Form:
     def run(_: Values) -> Done:
         pool = _idle_pool(visit)
         # At a new pool, the same request would begin the recovery of another pool.
-        if read_status_rows(pool, pool.connection)[partition]["state"] != "LOCKED":
+        if read_status_rows(pool, pool.connection)[partition].state != "LOCKED":
             raise InvalidField("cannot start an unlock ceremony: the pool is not locked")
         return Done(f"Began the unlock. It needs {pool.init_recovery(partition).required} shares.")
 

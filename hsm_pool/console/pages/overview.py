@@ -9,7 +9,7 @@ from typing import Final
 
 from starlette.responses import Response
 
-from hsm_pool.cli.pool.status_command import repair_commands
+from hsm_pool.cli.pool.diagnosis import repair_commands
 from hsm_pool.console import processes, timeline
 from hsm_pool.console.forms import Action, Done, Field, Form, Values
 from hsm_pool.console.visit import Page, Visit, valid_number
@@ -40,7 +40,7 @@ def overview(visit: Visit) -> Response:
         states=[node.state for node in sample.nodes],
         timeline=timeline.draw(samples, events),
         events=[(time.strftime("%H:%M:%S", time.gmtime(event.at)), event) for event in newest],
-        repairs=list(repair_commands([dict(node.status) for node in sample.nodes])),
+        repairs=list(repair_commands([node.status for node in sample.nodes])),
     )
 
 

@@ -2,17 +2,39 @@
 
 from __future__ import annotations
 
+import os
 import threading
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from pathlib import Path
 from typing import Final, Generic, TypeVar
 
+from hsm_pool.common import probes
 from hsm_pool.common.member_health import MemberHealth
 from hsm_pool.common.settings import PartitionSettings
+from hsm_pool.common.topology import Link, by_node, links_to_other_machines
 from hsm_pool.partition.deadline import boot_time
 from hsm_pool.partition.store.etcd_client import EtcdClient
 
 T = TypeVar("T")
 _MEMBERS_CACHE_SECONDS: Final = 0.5
+_LINKS_CACHE_SECONDS: Final = 2.0
+"""Longer, because etcd logs a warning for each probe."""
+_CONNECT_SECONDS: Final = 1.2
+"""Long enough for TCP to resend one lost packet."""
+
+
+@dataclass(frozen=True, slots=True)
+class HealthReport:
+    """See mhsm.pool.v1.HealthReport."""
+
+    store_members: dict[str, MemberHealth]
+    """By endpoint, in the order of the nodes."""
+    failed_links: dict[Link, probes.ConnectionFault]
+    controller_silent_seconds: int
+    node_agent_paused: bool
+    supervisor_paused: bool
 
 
 class _Cached(Generic[T]):
@@ -40,6 +62,27 @@ class HealthChecks:
         self._settings = settings
         self._store = store
         self._members = _Cached(self._check_members, _MEMBERS_CACHE_SECONDS)
+        self._failed_links = _Cached(self._check_links, _LINKS_CACHE_SECONDS)
+        self._controller_polled_at = boot_time()
+
+    def record_controller_poll(self) -> None:
+        self._controller_polled_at = boot_time()
+
+    def report(self) -> HealthReport:
+        with ThreadPoolExecutor(1) as executor:  # both checks wait for a machine that is off
+            failed_links = executor.submit(self._failed_links.get)
+            members = zip(
+                by_node(self._settings, self._settings.store.endpoints), self.store_members(), strict=True
+            )
+        agent_paused, supervisor = _inspect_process(os.getppid())
+        supervisor_paused, _ = _inspect_process(supervisor)
+        return HealthReport(
+            store_members=dict(members),
+            failed_links=failed_links.result(),
+            controller_silent_seconds=int(boot_time() - self._controller_polled_at),
+            node_agent_paused=agent_paused,
+            supervisor_paused=supervisor_paused,
+        )
 
     def store_members(self) -> tuple[MemberHealth, ...]:
         """Return the health of each node's etcd member, or of each endpoint of an external cluster.
@@ -49,7 +92,18 @@ class HealthChecks:
         return self._members.get()
 
     def _check_members(self) -> tuple[MemberHealth, ...]:
-        health = self._store.member_health()
-        if self._settings.store.member_peer_urls:  # the first endpoint is this node's own member
-            health.insert(self._settings.index, health.pop(0))
-        return tuple(health)
+        return by_node(self._settings, self._store.member_health())
+
+    def _check_links(self) -> dict[Link, probes.ConnectionFault]:
+        links = links_to_other_machines(self._settings)
+        faults = probes.find_faults([link.endpoint for link in links], _CONNECT_SECONDS)
+        return {link: faults[link.endpoint] for link in links if link.endpoint in faults}
+
+
+def _inspect_process(process_id: int) -> tuple[bool, int]:
+    """Return whether a process is paused, and its parent's ID; (False, 0) if /proc does not show it."""
+    try:
+        state, parent, *_ = Path(f"/proc/{process_id}/stat").read_bytes().rpartition(b")")[2].split()
+    except OSError:
+        return False, 0
+    return state == b"T", int(parent)

@@ -24,6 +24,7 @@ from typing import Final
 
 from hsm_pool.common import cloud_identity, host_names, metrics_address, rest_formats
 from hsm_pool.common.settings import Identity, NodeSettings, PartitionSettings
+from hsm_pool.common.topology import links_to_other_machines
 from hsm_pool.partition.firmware import locations
 from hsm_pool.partition.sandbox import landlock
 from hsm_pool.partition.sandbox.landlock import LandlockUnavailable
@@ -267,6 +268,7 @@ def _partition_listens_on(settings: PartitionSettings) -> list[int]:
 def _partition_connects_to(settings: PartitionSettings) -> list[int]:
     ports = [_port(peer.peer_endpoint) for peer in settings.peers]
     ports += map(_port, settings.store.endpoints)
+    ports += [_port(link.endpoint) for link in links_to_other_machines(settings)]  # for health checks
     ports += [_port(settings.traces.endpoint)] if settings.traces else []
     ports += [_port(issuer.keys) for issuer in settings.issuers if "://" in issuer.keys]
     if settings.tokens and settings.has_development_issuer:  # its process also runs the backup courier

@@ -12,8 +12,11 @@ from click.testing import CliRunner
 from hsm_pool.cli.pool import outage, status_command
 from hsm_pool.cli.pool.start_readiness import Readiness
 from hsm_pool.cli.pool.status_cause import cause_of
+from hsm_pool.client import calls
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.fault_cause import FaultCause
+from hsm_pool.common.member_health import MemberHealth
+from hsm_pool.partition.runtime.health_checks import HealthChecks
 from mhsm.pool.v1 import pool_pb2
 
 pytestmark = pytest.mark.exhaustive
@@ -111,6 +114,16 @@ def test_other_firmware_is_the_first_remedy_for_a_decoder_bug(
 ):
     monkeypatch.setattr(outage, "_active_versions", lambda _: dict(enumerate(versions)))
     assert re.findall(r"mhsm[ -](fabric \w+|backup create|help recovery)", status(responses).output) == advice
+
+
+def test_a_dead_etcd_member_lowers_the_tolerance_but_not_the_exit_code(status, monkeypatch):
+    health = (MemberHealth.HEALTHY, MemberHealth.UNREACHABLE, MemberHealth.HEALTHY)
+    monkeypatch.setattr(HealthChecks, "store_members", lambda _: health)
+    monkeypatch.setitem(calls.ATTEMPT_SECONDS, "read", 60)
+    result = status([SERVING] * 3)
+    assert result.exit_code == 0
+    assert "failure tolerance: 0 (the pool can stop if node 0 or 2 fails)" in result.output
+    assert "etcd members: 0 healthy, 1 unreachable, 2 healthy" in result.output
 
 
 def test_a_remedy_for_two_problems_is_printed_once(status):

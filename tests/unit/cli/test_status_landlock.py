@@ -7,7 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from hsm_pool.cli.pool.status_command import _why_no_landlock
+from hsm_pool.cli.pool.hardening_status import why_no_landlock
+from hsm_pool.cli.pool.partition_status import PartitionStatus
 from hsm_pool.partition.sandbox import landlock
 
 
@@ -28,5 +29,5 @@ def test_status_names_the_file_system_that_prevents_landlock(
 ) -> None:
     (tmp_path / "mounts").write_text(f"source /data {file_system} rw 0 0\n")
     monkeypatch.setattr(landlock, "_MOUNTS", tmp_path / "mounts")
-    rows = [{"node_agent_hardening": measures}, {"node_agent_hardening": None}]
-    assert _why_no_landlock(SimpleNamespace(data_directory="/data"), rows) == expected
+    rows = [PartitionStatus(0, node_agent_hardening=measures), PartitionStatus(1)]
+    assert why_no_landlock(SimpleNamespace(data_directory="/data"), rows) == expected

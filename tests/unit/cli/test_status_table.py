@@ -10,15 +10,9 @@ import pytest
 from rich.console import Console
 
 from hsm_pool.cli.common.runner import failure_of
-from hsm_pool.cli.pool.status_command import (
-    COLUMNS,
-    annotate_activation,
-    crash_loop_lines,
-    next_steps,
-    read_status_rows,
-    repair_commands,
-    table,
-)
+from hsm_pool.cli.pool.diagnosis import annotate_activation, crash_loop_lines, next_steps, repair_commands
+from hsm_pool.cli.pool.partition_status import PartitionStatus, read_status_rows
+from hsm_pool.cli.pool.status_command import COLUMNS, table
 from hsm_pool.client.errors import PoolUnreachable
 from hsm_pool.errors import Cause, NotActivated
 from mhsm.enclave.v1 import enclave_pb2
@@ -30,7 +24,7 @@ if TYPE_CHECKING:
     from hsm_pool.client.pool import Pool
 
 
-def rows() -> list[dict[str, Any]]:
+def rows() -> list[PartitionStatus]:
     """Three partitions with the longest possible values."""
     serving = {
         "state": "SERVING",
@@ -50,9 +44,9 @@ def rows() -> list[dict[str, Any]]:
         "process_ids": {"node_agent": 1_234_567, "partition": None, "store_member": None},
     }
     return [
-        {"index": 0, **serving},
-        {"index": 1, **serving, "state": "QUARANTINED"},
-        {"index": 2, **unreachable},
+        PartitionStatus(0, **serving),
+        PartitionStatus(1, **serving | {"state": "QUARANTINED"}),
+        PartitionStatus(2, **unreachable),
     ]
 
 
@@ -72,7 +66,7 @@ def test_a_wide_terminal_shows_everything() -> None:
     assert lines[3].split() == ["2", "unreachable", *["-"] * 8, "1234567", "-", "-"], "no None"
 
 
-def status_rows(**of_two: Any) -> list[dict[str, Any]]:
+def status_rows(**of_two: Any) -> list[PartitionStatus]:
     """Return the status rows of a pool in which 0 and 1 serve and 2 has the given status, or none."""
     serving = {"state": enclave_pb2.PARTITION_STATE_SERVING, "fresh": True}
     statuses = [
@@ -103,17 +97,17 @@ def status_rows(**of_two: Any) -> list[dict[str, Any]]:
     return read_status_rows(cast("Pool", pool), cast("Connection", connection))
 
 
-def test_an_unreachable_partition_has_the_same_json_fields() -> None:
+def test_an_unreachable_partition_has_null_fields() -> None:
     serving, _, silent = status_rows()
-    assert set(silent) == set(serving)
-    assert silent["applied_sequence"] is None
-    assert (silent["state"], silent["reason"]) == ("UNREACHABLE", "it does not respond")
+    assert serving.applied_sequence == 0
+    assert silent.applied_sequence is None
+    assert (silent.state, silent.reason) == ("UNREACHABLE", "it does not respond")
 
 
 def test_a_crash_looping_process_is_named_with_its_log() -> None:
     """One exit may be a kill; after two in a row, the reason is in the log."""
     (row, *_) = status_rows()
-    row["failures"] = {"node_agent": 0, "partition": 1, "store_member": 4}
+    row.failures = {"node_agent": 0, "partition": 1, "store_member": 4}
     (line,) = crash_loop_lines(row)
     assert line.startswith(
         "its store member does not stay up: ended 4 times in a row; nodes/0/logs/store.log"
@@ -143,8 +137,8 @@ def test_replace_is_suggested_only_when_nothing_else_helps(of_two: dict[str, Any
     """Two others serve, so neither officers nor an impossible resume are suggested."""
     found = status_rows(**of_two)
     assert list(repair_commands(found)) == (["mhsm-fabric replace 2"] if helps else [])
-    assert [row["half_replaced"] for row in found] == [False, False, "half_replaced" in of_two]
-    found[0]["state"] = "HEALING"
+    assert [row.half_replaced for row in found] == [False, False, "half_replaced" in of_two]
+    found[0].state = "HEALING"
     assert list(repair_commands(found)) == [], "it would be refused"
 
 
@@ -152,7 +146,7 @@ def test_resuming_a_drained_partition_is_suggested_to_unlock_the_others() -> Non
     """It holds the keys and shares them once it is resumed, so no officer is needed."""
     found = status_rows(state=LOCKED)
     for state, command in (("DRAINED", "mhsm-fabric resume 0"), ("LOCKED", "mhsm security-domain init-")):
-        found[0]["state"], found[1]["state"] = state, "LOCKED"
+        found[0].state, found[1].state = state, "LOCKED"
         (line,) = next_steps(found, {})
         assert command in line
 
@@ -176,13 +170,16 @@ def test_status_distinguishes_an_activation_in_progress_from_no_download() -> No
     begun = security_domain_pb2.Ceremony(
         purpose=security_domain_pb2.CEREMONY_PURPOSE_ACTIVATION, required=3, accepted=2
     )
-    shown = [{"state": state, "reason": "as it was"} for state in ("PROVISIONED", "PROVISIONED", "HEALING")]
+    shown = [
+        PartitionStatus(0, state=state, reason="as it was")
+        for state in ("PROVISIONED", "PROVISIONED", "HEALING")
+    ]
     annotate_activation(shown, [begun, "partition 2 did not answer"])
     waits = "the security domain is downloaded; waits for 1 more share"
-    assert [row["reason"] for row in shown] == [waits, waits, "as it was"]
+    assert [row.reason for row in shown] == [waits, waits, "as it was"]
     begun.purpose = security_domain_pb2.CEREMONY_PURPOSE_RECOVERY
     annotate_activation(shown[2:], [begun])
-    assert shown[2]["reason"] == "as it was"
+    assert shown[2].reason == "as it was"
 
 
 @pytest.mark.parametrize(

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from hsm_pool.cli.pool.partition_status import PartitionStatus
 from hsm_pool.console.monitor import Event, Node, Sample, Traffic, changes
 from hsm_pool.console.timeline import Span, draw
 
 
 def sample(at: float, state: str = "serving", start: int | None = 1, rate: float | None = None) -> Sample:
-    node = Node({"incarnation": start}, state, "running", is_here=True)
+    node = Node(PartitionStatus(0, incarnation=start), state, "running", is_here=True)
     return Sample(at, (node,), traffic=None if rate is None else Traffic(rate, None))
 
 

@@ -42,6 +42,8 @@ class PoolService:
     def GetPartitionStatus(
         self, request: pool_pb2.GetPartitionStatusRequest, call: GrpcCall
     ) -> pool_pb2.GetPartitionStatusResponse:
+        if request.check_health:
+            return pool_pb2.GetPartitionStatusResponse(health=self._check_health())
         status = self._status.status()
         response = pool_pb2.GetPartitionStatusResponse(
             pool_id=self._settings.pool_id,
@@ -89,6 +91,20 @@ class PoolService:
             response.unreadable_versions = serving.unreadable_versions
         response.wall_time_ms = wall_time_ms()
         return response
+
+    def _check_health(self) -> pool_pb2.HealthReport:
+        found = self._status.check_health()
+        report = pool_pb2.HealthReport(
+            external_store=not self._settings.store.member_peer_urls,
+            controller_silent_seconds=found.controller_silent_seconds,
+            node_agent_paused=found.node_agent_paused,
+            supervisor_paused=found.supervisor_paused,
+        )
+        for endpoint, health in found.store_members.items():
+            report.store_members.add(endpoint=endpoint, health=health)
+        for link, fault in found.failed_links.items():
+            report.failed_links.add(**link._asdict(), fault=fault.name)
+        return report
 
     def GetEvidence(
         self, request: pool_pb2.GetEvidenceRequest, call: GrpcCall

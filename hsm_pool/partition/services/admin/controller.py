@@ -94,6 +94,7 @@ class Commands:
 
     def view(self) -> ControllerView:
         partition = self._partition
+        partition.health.record_controller_poll()
         serving = self._partition.holding_keys()
         failure = partition.firmware.failure
         status = partition.status

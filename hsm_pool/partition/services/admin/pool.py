@@ -18,6 +18,7 @@ from hsm_pool.partition.core.model import REFILL, CheckpointRecord, checkpoint_n
 from hsm_pool.partition.core.testing import faults
 from hsm_pool.partition.deadline import Deadline, boot_time
 from hsm_pool.partition.runtime import backup_keys
+from hsm_pool.partition.runtime.health_checks import HealthReport
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.serving import Serving
 from hsm_pool.partition.runtime.status import PartitionState, Status
@@ -223,6 +224,9 @@ class PoolStatus:
             active_faults=sum(fault.active for fault in faults.stored(snapshot.state).faults),
             unreadable_versions=replica.unreadable.count(),
         )
+
+    def check_health(self) -> HealthReport:
+        return self._partition.health.report()
 
     def evidence(self, nonce: bytes) -> evidence_pb2.Evidence:
         """Return fresh attestation evidence for this partition, bound to the caller's nonce."""

@@ -139,16 +139,125 @@ class GetPartitionStatusRequest(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    CHECK_HEALTH_FIELD_NUMBER: _builtins.int
+    check_health: _builtins.bool
+    """Check the rest of the pool from this partition, and set only `health` in the response. This takes up to a
+    second. Release 1.4 and earlier return their status instead.
+    """
     def __init__(
         self,
+        *,
+        check_health: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["check_health", b"check_health"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___GetPartitionStatusRequest: _TypeAlias = GetPartitionStatusRequest  # noqa: Y015
+
+@_typing.final
+class HealthReport(_message.Message):
+    """What one partition observes of the rest of the pool."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class StoreMember(_message.Message):
+        """An etcd member."""
+
+        DESCRIPTOR: _descriptor.Descriptor
+
+        ENDPOINT_FIELD_NUMBER: _builtins.int
+        HEALTH_FIELD_NUMBER: _builtins.int
+        endpoint: _builtins.str
+        """Its client endpoint, as host:port."""
+        health: _builtins.str
+        """"HEALTHY" if it completes a linearizable read, "NO_QUORUM" if it only responds, or "UNREACHABLE"."""
+        def __init__(
+            self,
+            *,
+            endpoint: _builtins.str = ...,
+            health: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["endpoint", b"endpoint", "health", b"health"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
+    class FailedLink(_message.Message):
+        """An internal port of another machine, to which this machine cannot connect."""
+
+        DESCRIPTOR: _descriptor.Descriptor
+
+        MACHINE_FIELD_NUMBER: _builtins.int
+        ENDPOINT_FIELD_NUMBER: _builtins.int
+        PURPOSE_FIELD_NUMBER: _builtins.int
+        FAULT_FIELD_NUMBER: _builtins.int
+        machine: _builtins.int
+        """Index of the other machine."""
+        endpoint: _builtins.str
+        """The port, as host:port."""
+        purpose: _builtins.str
+        """What the port is for: "peer", "node", "store_client" or "store_peer"."""
+        fault: _builtins.str
+        """"LOOKUP_FAILED", "NO_IPV4_ADDRESS", "REFUSED" or "NO_ROUTE"."""
+        def __init__(
+            self,
+            *,
+            machine: _builtins.int = ...,
+            endpoint: _builtins.str = ...,
+            purpose: _builtins.str = ...,
+            fault: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["endpoint", b"endpoint", "fault", b"fault", "machine", b"machine", "purpose", b"purpose"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    STORE_MEMBERS_FIELD_NUMBER: _builtins.int
+    EXTERNAL_STORE_FIELD_NUMBER: _builtins.int
+    FAILED_LINKS_FIELD_NUMBER: _builtins.int
+    CONTROLLER_SILENT_SECONDS_FIELD_NUMBER: _builtins.int
+    NODE_AGENT_PAUSED_FIELD_NUMBER: _builtins.int
+    SUPERVISOR_PAUSED_FIELD_NUMBER: _builtins.int
+    external_store: _builtins.bool
+    """Whether the pool uses an external etcd cluster."""
+    controller_silent_seconds: _builtins.int
+    """Time since the fabric controller last polled this partition, or else since the partition started."""
+    node_agent_paused: _builtins.bool
+    """Whether this partition's node agent is paused by a signal."""
+    supervisor_paused: _builtins.bool
+    """Whether the supervisor of this partition's machine is paused by a signal."""
+    @_builtins.property
+    def store_members(self) -> _containers.RepeatedCompositeFieldContainer[Global___HealthReport.StoreMember]:
+        """The member of each node, by index, or the endpoints of an external cluster."""
+
+    @_builtins.property
+    def failed_links(self) -> _containers.RepeatedCompositeFieldContainer[Global___HealthReport.FailedLink]:
+        """Always empty for a pool on one machine."""
+
+    def __init__(
+        self,
+        *,
+        store_members: _abc.Iterable[Global___HealthReport.StoreMember] | None = ...,
+        external_store: _builtins.bool = ...,
+        failed_links: _abc.Iterable[Global___HealthReport.FailedLink] | None = ...,
+        controller_silent_seconds: _builtins.int = ...,
+        node_agent_paused: _builtins.bool = ...,
+        supervisor_paused: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["controller_silent_seconds", b"controller_silent_seconds", "external_store", b"external_store", "failed_links", b"failed_links", "node_agent_paused", b"node_agent_paused", "store_members", b"store_members", "supervisor_paused", b"supervisor_paused"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___HealthReport: _TypeAlias = HealthReport  # noqa: Y015
 
 @_typing.final
 class GetPartitionStatusResponse(_message.Message):
@@ -192,6 +301,7 @@ class GetPartitionStatusResponse(_message.Message):
     ACTIVE_FAULTS_FIELD_NUMBER: _builtins.int
     UNREADABLE_VERSIONS_FIELD_NUMBER: _builtins.int
     WALL_TIME_MS_FIELD_NUMBER: _builtins.int
+    HEALTH_FIELD_NUMBER: _builtins.int
     pool_id: _builtins.str
     """Pool id, 32 hexadecimal digits."""
     partition_index: _builtins.int
@@ -282,6 +392,10 @@ class GetPartitionStatusResponse(_message.Message):
     def outvoted(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """Indices of partitions in whose absence such an older copy has voted. The store may lack their writes."""
 
+    @_builtins.property
+    def health(self) -> Global___HealthReport:
+        """Set only in response to check_health."""
+
     def __init__(
         self,
         *,
@@ -321,10 +435,11 @@ class GetPartitionStatusResponse(_message.Message):
         active_faults: _builtins.int = ...,
         unreadable_versions: _builtins.int = ...,
         wall_time_ms: _builtins.int = ...,
+        health: Global___HealthReport | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_fault_cause", b"_fault_cause", "fault_cause", b"fault_cause"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_fault_cause", b"_fault_cause", "fault_cause", b"fault_cause", "health", b"health"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_fault_cause", b"_fault_cause", "accepted_shares", b"accepted_shares", "active_faults", b"active_faults", "applied_sequence", b"applied_sequence", "audit_cosignatures", b"audit_cosignatures", "audit_failure", b"audit_failure", "audit_lost_records", b"audit_lost_records", "audit_notes", b"audit_notes", "audit_records", b"audit_records", "ceremony_child_hardening", b"ceremony_child_hardening", "clock_offset_seconds", b"clock_offset_seconds", "fault_cause", b"fault_cause", "fresh", b"fresh", "half_replaced", b"half_replaced", "hardening", b"hardening", "head_digest_prefix", b"head_digest_prefix", "incarnation", b"incarnation", "key_count", b"key_count", "lease_remaining_ms", b"lease_remaining_ms", "lost_disks", b"lost_disks", "outvoted", b"outvoted", "partition_index", b"partition_index", "pool_id", b"pool_id", "recovery_path", b"recovery_path", "required", b"required", "saved_sequence", b"saved_sequence", "sealing", b"sealing", "secret_memory", b"secret_memory", "state", b"state", "state_cause", b"state_cause", "state_reason", b"state_reason", "store_full", b"store_full", "store_version", b"store_version", "strict_rules", b"strict_rules", "testing", b"testing", "unreadable_versions", b"unreadable_versions", "wall_time_ms", b"wall_time_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_fault_cause", b"_fault_cause", "accepted_shares", b"accepted_shares", "active_faults", b"active_faults", "applied_sequence", b"applied_sequence", "audit_cosignatures", b"audit_cosignatures", "audit_failure", b"audit_failure", "audit_lost_records", b"audit_lost_records", "audit_notes", b"audit_notes", "audit_records", b"audit_records", "ceremony_child_hardening", b"ceremony_child_hardening", "clock_offset_seconds", b"clock_offset_seconds", "fault_cause", b"fault_cause", "fresh", b"fresh", "half_replaced", b"half_replaced", "hardening", b"hardening", "head_digest_prefix", b"head_digest_prefix", "health", b"health", "incarnation", b"incarnation", "key_count", b"key_count", "lease_remaining_ms", b"lease_remaining_ms", "lost_disks", b"lost_disks", "outvoted", b"outvoted", "partition_index", b"partition_index", "pool_id", b"pool_id", "recovery_path", b"recovery_path", "required", b"required", "saved_sequence", b"saved_sequence", "sealing", b"sealing", "secret_memory", b"secret_memory", "state", b"state", "state_cause", b"state_cause", "state_reason", b"state_reason", "store_full", b"store_full", "store_version", b"store_version", "strict_rules", b"strict_rules", "testing", b"testing", "unreadable_versions", b"unreadable_versions", "wall_time_ms", b"wall_time_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__fault_cause: _TypeAlias = _typing.Literal["fault_cause"]  # noqa: Y015
     _WhichOneofArgType__fault_cause: _TypeAlias = _typing.Literal["_fault_cause", b"_fault_cause"]  # noqa: Y015

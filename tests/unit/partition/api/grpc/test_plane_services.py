@@ -87,6 +87,7 @@ class Partition:
             refresh=lambda: None, note_restart=lambda: None, confirmed=True, failure=Failure.UNSPECIFIED
         )
         self.peer_disks = SimpleNamespace(recent=dict)
+        self.health = SimpleNamespace(record_controller_poll=lambda: None)
         self.faults = SimpleNamespace(fault=None)
         self.key_provider = SimpleNamespace(begin=lambda: b"nonce", give=self.give)
         self.on_giving: Callable[[], None] = lambda: None

@@ -1,0 +1,215 @@
+"""Finds how many more nodes may fail, and the faults that the partitions' own states do not show."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import asdict, dataclass, replace
+from typing import Any, Final, Literal
+
+from hsm_pool.cli.pool import reachability
+from hsm_pool.cli.pool.partition_status import PartitionStatus, process_state, serving_indexes
+from hsm_pool.client import calls
+from hsm_pool.client.connection import Connection
+from hsm_pool.client.pool import Pool
+from hsm_pool.common.member_health import MemberHealth
+from hsm_pool.common.probes import ConnectionFault
+from hsm_pool.errors import MHSMError
+from mhsm.pool.v1.pool_pb2 import GetPartitionStatusRequest, HealthReport
+
+CONTROLLER_SILENT_SECONDS_MAX: Final = 20
+"""A working fabric controller polls each partition and rewrites its status file at least every 13 s."""
+_MEMBER_PROBLEMS: Final = {
+    MemberHealth.NO_QUORUM: "responds, but is not in sync with a quorum",
+    MemberHealth.UNREACHABLE: "does not respond",
+}
+_Reports = Mapping[int, HealthReport]
+"""By the index of the reporting partition."""
+
+
+@dataclass(frozen=True, slots=True)
+class StoreMember:
+    index: int
+    endpoint: str
+    health: MemberHealth
+
+
+@dataclass(frozen=True, slots=True)
+class Problem:
+    component: Literal[
+        "store_member", "link", "node_agent", "supervisor", "fabric_controller", "token_issuer"
+    ]
+    index: int
+    """The affected node. For a link or the controller, it is the node that is not reached."""
+    message: str
+
+
+@dataclass(frozen=True, slots=True)
+class Redundancy:
+    failure_tolerance: int | None = None
+    """How many more nodes may fail, whichever they are, before the pool stops serving; None if unknown."""
+    summary: str = ""
+    """The tolerance in words, or "" if the pool does not serve."""
+    store_members: Sequence[StoreMember] = ()
+    problems: Sequence[Problem] = ()
+
+    def lines(self) -> Iterator[str]:
+        if self.summary:
+            yield f"failure tolerance: {self.summary}"
+            states = (f"{each.index} {each.health.lower().replace('_', ' ')}" for each in self.store_members)
+            yield f"etcd members: {', '.join(states)}"
+        for problem in self.problems:
+            yield problem.message
+
+    def to_document(self) -> dict[str, Any]:
+        document = asdict(self)
+        del document["summary"]
+        return document
+
+
+def check(pool: Pool, connection: Connection, rows: list[PartitionStatus]) -> Redundancy:
+    """Have each partition that responds check the rest of the pool, and probe the token issuers."""
+    call = replace(calls.partition_status(), request=GetPartitionStatusRequest(check_health=True))
+    with ThreadPoolExecutor() as executor:
+        pending = {row.index: executor.submit(pool.call, call, row.index) for row in rows if row.responds}
+        issuer_problems = list(_issuer_problems(connection, list(pending)))
+    reports = {}
+    for index, future in pending.items():
+        try:
+            response = future.result()
+        except MHSMError:
+            continue
+        if response.HasField("health"):
+            reports[index] = response.health
+    found = assess(connection, rows, reports)
+    return replace(found, problems=[*found.problems, *issuer_problems])
+
+
+def assess(connection: Connection, rows: list[PartitionStatus], reports: _Reports) -> Redundancy:
+    members = _members(connection, reports)
+    problems = [
+        Problem("store_member", member.index, f"etcd member {member.index} at {member.endpoint} {text}")
+        for member in members
+        if (text := _MEMBER_PROBLEMS.get(member.health))
+    ]
+    problems += _link_problems(rows, members, reports)
+    problems += _process_problems(connection, reports)
+    tolerance, summary = _tolerance(connection, rows, members, reports)
+    return Redundancy(tolerance, summary, members, problems)
+
+
+def _members(connection: Connection, reports: _Reports) -> list[StoreMember]:
+    """Return each member in the best state that a partition observes. A worse one is the fault of a link."""
+    if not reports:
+        return [
+            StoreMember(entry.index, entry.store_endpoint, MemberHealth.UNKNOWN)
+            for entry in connection.partitions
+        ]
+    members = []
+    for index, views in enumerate(zip(*(report.store_members for report in reports.values()), strict=False)):
+        observed = {view.health for view in views}
+        best = next((health for health in MemberHealth if health in observed), MemberHealth.UNKNOWN)
+        members.append(StoreMember(index, views[0].endpoint, best))
+    return members
+
+
+def _tolerance(
+    connection: Connection, rows: list[PartitionStatus], members: list[StoreMember], reports: _Reports
+) -> tuple[int | None, str]:
+    serving = set(serving_indexes(rows))
+    if not serving:
+        return 0, ""
+    if len(serving) > 1 and any(report.external_store for report in reports.values()):
+        return None, "unknown (it depends on the external etcd cluster)"
+    nodes = {row.index for row in rows}
+    failed = {member.index for member in members if member.health in _MEMBER_PROBLEMS}
+    failed |= {row.index for row in rows if row.store_disk_lost}
+    is_one_machine = _is_one_machine(connection)
+    unit = "node" if is_one_machine else "machine"
+    if needed := [
+        str(lost) for lost in sorted(nodes) if not _can_serve(nodes - {lost}, serving, failed, reports)
+    ]:
+        return 0, f"0 (the pool can stop if {unit} {' or '.join(needed)} fails)"
+    if missing := [str(row.index) for row in rows if row.responds and row.index not in reports]:
+        return (
+            None,
+            f"unknown (partition {', '.join(missing)}: busy, or firmware of 1.4 or older)",
+        )
+    if is_one_machine:
+        return 1, "1 (any one node may fail, but all are on one machine)"
+    return 1, "1 (any one machine may fail)"
+
+
+def _can_serve(survivors: set[int], serving: set[int], failed_members: set[int], reports: _Reports) -> bool:
+    """Return whether two nodes could serve without the third, assuming that whatever is unreported works."""
+    if survivors & failed_members:
+        return False
+    usable = survivors & serving
+    for index in survivors & reports.keys():
+        report = reports[index]
+        if any(link.purpose == "store_peer" and link.machine in survivors for link in report.failed_links):
+            return False
+        views = [view for member, view in enumerate(report.store_members) if member in survivors]
+        if all(view.health == MemberHealth.UNREACHABLE for view in views):
+            usable.discard(index)
+    return bool(usable)
+
+
+def _link_problems(
+    rows: list[PartitionStatus], members: list[StoreMember], reports: _Reports
+) -> Iterator[Problem]:
+    """Yield the failed links, except those to a process that is already reported as unreachable."""
+    partitions_down = {row.index for row in rows if not row.responds}
+    members_down = {member.index for member in members if member.health is MemberHealth.UNREACHABLE}
+    endpoints = defaultdict(list)
+    for source, report in reports.items():
+        for link in report.failed_links:
+            is_explained = link.machine in partitions_down
+            if link.purpose in {"store_client", "store_peer"}:
+                # On a running machine, a dead member's port is refused. Any other fault is the network's.
+                is_refused = link.fault == ConnectionFault.REFUSED.name
+                is_explained = link.machine in members_down and (is_explained or is_refused)
+            if not is_explained:
+                endpoints[source, link.machine, link.fault].append(link.endpoint)
+    descriptions = {fault.name: fault.value for fault in ConnectionFault}
+    for (source, target, fault), failed in endpoints.items():
+        link_name = f"machine {source} cannot connect to machine {target} at {', '.join(failed)}"
+        yield Problem("link", target, f"{link_name}: {descriptions.get(fault, fault)}")
+
+
+def _process_problems(connection: Connection, reports: _Reports) -> Iterator[Problem]:
+    for index, report in reports.items():
+        if report.node_agent_paused:
+            yield Problem("node_agent", index, f"partition {index}: its node agent is paused")
+        if report.supervisor_paused:
+            yield Problem("supervisor", index, f"partition {index}: its supervisor is paused")
+        seconds = report.controller_silent_seconds
+        # On one machine, the controller's status file shows the same.
+        if seconds > CONTROLLER_SILENT_SECONDS_MAX and not _is_one_machine(connection):
+            yield Problem(
+                "fabric_controller",
+                index,
+                f"fabric controller: no contact with partition {index} for {seconds} s: it is stopped or "
+                f"hung, or cannot connect to {connection.partitions[index].enclave_endpoint}",
+            )
+
+
+def _issuer_problems(connection: Connection, responding: list[int]) -> Iterator[Problem]:
+    issuer = connection.token_issuer
+    if not issuer:
+        return
+    if _is_one_machine(connection):
+        if process_state(issuer.get("process_id")) == "paused":
+            yield Problem("token_issuer", 0, "the token issuer is paused, so Azure programs cannot sign in")
+        return
+    endpoints = [url.removeprefix("https://") for url in issuer.get("urls") or [issuer["issuer"]]]
+    machines = {endpoint: index for index, endpoint in enumerate(endpoints) if index in responding}
+    for endpoint, fault in reachability.find_faults(connection, list(machines)).items():
+        index = machines[endpoint]
+        text = f"the token issuer of machine {index} does not respond at {endpoint}: {fault.value}"
+        yield Problem("token_issuer", index, text)
+
+
+def _is_one_machine(connection: Connection) -> bool:
+    return len({entry.endpoint.rpartition(":")[0] for entry in connection.partitions}) == 1

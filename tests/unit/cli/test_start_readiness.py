@@ -1,0 +1,79 @@
+"""What mhsm up reports on one machine of three if it cannot reach its own partition or the others."""
+
+from dataclasses import replace
+
+import pytest
+
+from hsm_pool.cli.pool import pool_start, reachability, start_readiness
+from hsm_pool.client.errors import PoolUnreachable
+from hsm_pool.client.pool import Pool
+from hsm_pool.common.probes import ConnectionFault
+from mhsm.pool.v1.pool_pb2 import GetPartitionStatusResponse
+
+OFF = ConnectionFault.REFUSED
+
+
+@pytest.fixture
+def start(servers, monkeypatch):
+    """Return a function that awaits machine 0, given the fault of each unreachable machine."""
+    servers.write_connection_file()
+    connection = pool_start.load_connection(servers.directory)
+    entries = [
+        replace(entry, endpoint=f"127.0.0.{entry.index + 1}:1", data_directory="")
+        for entry in connection.partitions
+    ]
+    entries[0] = replace(connection.partitions[0], data_directory="here", process_ids={"partition": 1})
+    monkeypatch.setattr(pool_start, "load_connection", lambda _: replace(connection, partitions=entries))
+    monkeypatch.setattr(pool_start, "_FAULT_SECONDS", 0)
+    monkeypatch.setattr(start_readiness, "_DISK_REPORT_SECONDS", 0)
+    monkeypatch.setattr(pool_start.PoolStart, "_network_problems", lambda _: [])
+
+    def start(faults, lost_disks=()):
+        def respond(_, index):
+            if index in faults:
+                raise PoolUnreachable("nothing was sent")
+            return GetPartitionStatusResponse(state="PARTITION_STATE_STARTING", lost_disks=lost_disks)
+
+        monkeypatch.setattr(Pool, "partition_status", respond)
+        monkeypatch.setattr(reachability, "find_fault", lambda _, entry: faults[entry.index])
+        started = pool_start.PoolStart(servers.directory, timeout_seconds=1)
+        started.await_ready()
+        return started
+
+    return start
+
+
+@pytest.mark.parametrize("fault", [each for each in ConnectionFault if each is not ConnectionFault.SLOW])
+def test_an_unreachable_own_partition_is_not_reported_as_slow(start, fault):
+    with pytest.raises(pool_start.NotStarted, match=fault.value) as raised:
+        start({0: fault})
+    assert "wait longer" not in str(raised.value)
+
+
+def test_a_machine_that_has_lost_its_disk_is_not_awaited(start):
+    assert start({1: OFF, 2: OFF}, lost_disks=[1]).awaited == ["127.0.0.3"]
+
+
+def test_a_slow_machine_is_not_named_as_one_to_start(start):
+    with pytest.raises(pool_start.NotStarted, match="wait longer"):
+        start({1: ConnectionFault.SLOW, 2: OFF})
+
+
+def test_another_machines_wrong_certificate_is_named(start):
+    (warning,) = start({1: OFF, 2: ConnectionFault.WRONG_NAME}).warnings
+    assert "machine 2: it cannot be reached at 127.0.0.3:1: the TLS certificate" in warning
+
+
+@pytest.mark.parametrize(
+    ("host", "exceptions", "expected"),
+    [
+        ("a.example", "b", True),
+        ("a.example", "b, .example", False),
+        ("192.0.2.1", "192.0.2.0/24", False),
+        ("localhost", "b", False),
+    ],
+)
+def test_a_proxy_is_detected(monkeypatch, host, exceptions, expected):
+    monkeypatch.setenv("https_proxy", "http://127.0.0.1:1")
+    monkeypatch.setenv("no_grpc_proxy", exceptions)
+    assert reachability.is_proxied(f"{host}:7300") is expected
