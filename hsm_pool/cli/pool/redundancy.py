@@ -203,7 +203,7 @@ def _issuer_problems(connection: Connection, responding: list[int]) -> Iterator[
         if process_state(issuer.get("process_id")) == "paused":
             yield Problem("token_issuer", 0, "the token issuer is paused, so Azure programs cannot sign in")
         return
-    endpoints = [url.removeprefix("https://") for url in issuer.get("urls") or [issuer["issuer"]]]
+    endpoints = [url.removeprefix("https://") for url in connection.issuer_urls]
     machines = {endpoint: index for index, endpoint in enumerate(endpoints) if index in responding}
     for endpoint, fault in reachability.find_faults(connection, list(machines)).items():
         index = machines[endpoint]

@@ -11,7 +11,8 @@ from pathlib import Path
 from hsm_pool import limits
 from hsm_pool.common import starting
 from hsm_pool.common.fault_cause import FaultCause
-from hsm_pool.errors import Cause, InvalidField
+from hsm_pool.common.threads import NO_THREAD
+from hsm_pool.errors import Cause, InvalidField, Overloaded
 from hsm_pool.partition.attestation.evidence import client_report_data
 from hsm_pool.partition.ceremony.ceremonies import Ceremonies
 from hsm_pool.partition.core.model import REFILL, CheckpointRecord, checkpoint_name
@@ -226,7 +227,10 @@ class PoolStatus:
         )
 
     def check_health(self) -> HealthReport:
-        return self._partition.health.report()
+        try:
+            return self._partition.health.report()
+        except RuntimeError as error:  # from Thread.start()
+            raise Overloaded(NO_THREAD) from error
 
     def evidence(self, nonce: bytes) -> evidence_pb2.Evidence:
         """Return fresh attestation evidence for this partition, bound to the caller's nonce."""
