@@ -38,8 +38,8 @@ def try_start(thread: threading.Thread) -> bool:
 class WorkerPool(ThreadPoolExecutor):
     """A thread pool for servers. It subclasses ThreadPoolExecutor only because gRPC requires that.
 
-    - ``reserved`` threads always run, so a task for which no thread can start waits for one of them. The base
-      class raises an error, but still runs the task later.
+    - ``reserved`` threads always run, so a task for which no thread can start waits for one of them. If none
+      is reserved, the caller's thread runs it. The base class raises an error, but still runs the task later.
     - After a failed start, the pool shrinks to half its size for ``idle_seconds``. That leaves room for etcd
       and gRPC's core, which abort if they cannot start a thread.
     - Other threads exit after ``idle_seconds`` without a task.
@@ -80,11 +80,15 @@ class WorkerPool(ThreadPoolExecutor):
         with self._lock:
             if self._is_closed:
                 raise RuntimeError("the thread pool is shut down")
-            self.unfinished += 1
             if self._idle or self._grow():
+                self.unfinished += 1
                 self._idle.pop().put(task)
-            else:
+                return
+            if self._reserved or len(self._workers) == self._size_max:
+                self.unfinished += 1
                 self._waiting.append(task)
+                return
+        task()
 
     def submit(self, function: Callable[..., _T], /, *arguments: Any, **named: Any) -> Future[_T]:
         future: Future[_T] = Future()

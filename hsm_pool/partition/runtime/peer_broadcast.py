@@ -38,7 +38,7 @@ class PeerBroadcast:
             index: peer_pb2_grpc.PeerServiceStub(channel) for index, channel in self._channels.items()
         }
         # Not gRPC's futures: if their thread fails to start once, no later one on the channel completes.
-        self._workers = WorkerPool(limits.CALLS_IN_FLIGHT_MAX, "peer-call")
+        self._workers = WorkerPool(limits.CALLS_IN_FLIGHT_MAX, "peer-call", reserved=0)
         self._lock = threading.Lock()
         self._closed = False
 

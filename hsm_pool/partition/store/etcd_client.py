@@ -18,6 +18,7 @@ from hsm_pool import limits
 from hsm_pool.common import inner_channels, keepalive
 from hsm_pool.common.member_health import MemberHealth
 from hsm_pool.common.settings import StoreSettings
+from hsm_pool.common.threads import NO_THREAD, WorkerPool, try_start
 from mhsm.etcd.v3 import rpc_pb2, rpc_pb2_grpc
 
 CALL_SECONDS = 1.0
@@ -140,6 +141,8 @@ class EtcdClient:
         self._prefix = settings.prefix
         self._endpoints = [self._open(address, credentials) for address in settings.endpoints]
         self._lock = threading.Lock()
+        # Not gRPC's futures: if their thread fails to start once, no later one on the channel completes.
+        self._workers = WorkerPool(2 * len(self._endpoints) + 1, "store-call", reserved=0)
         self._watched = self._endpoints[0]
         """The endpoint of the latest watch."""
 
@@ -174,6 +177,7 @@ class EtcdClient:
         """Close all channels. Calls in progress fail."""
         for endpoint in self._endpoints:
             endpoint.channel.close()
+        self._workers.shutdown()
 
     def transact(
         self,
@@ -296,7 +300,9 @@ class EtcdClient:
         watcher = threading.Thread(
             target=lambda: (stop.wait(), call.cancel()), name="watch-cancel", daemon=True
         )
-        watcher.start()
+        if not try_start(watcher):
+            call.cancel()
+            raise EtcdError(NO_THREAD)
         try:
             for response in call:
                 if response.compact_revision:
@@ -349,8 +355,10 @@ class EtcdClient:
         read = rpc_pb2.RangeRequest(key=self._key(""), keys_only=True)
         checks = [
             (
-                endpoint.kv.Range.future(read, timeout=CALL_SECONDS),
-                endpoint.maintenance.Status.future(rpc_pb2.StatusRequest(), timeout=CALL_SECONDS),
+                self._workers.submit(endpoint.kv.Range, read, timeout=CALL_SECONDS),
+                self._workers.submit(
+                    endpoint.maintenance.Status, rpc_pb2.StatusRequest(), timeout=CALL_SECONDS
+                ),
             )
             for endpoint in self._endpoints
         ]
@@ -379,21 +387,24 @@ class EtcdClient:
         The member serves no requests meanwhile.
 
         Raises:
-            EtcdError: The call failed or was cancelled. The member may still be defragmenting.
+            EtcdError: The call failed or ``stop`` was set. The member may still be defragmenting.
         """
         maintenance = self._endpoints[number].maintenance
-        call = maintenance.Defragment.future(rpc_pb2.DefragmentRequest(), timeout=_DEFRAGMENT_SECONDS)
+        if not self._workers.prepare_thread():
+            raise EtcdError(NO_THREAD)
+        call = self._workers.submit(
+            maintenance.Defragment, rpc_pb2.DefragmentRequest(), timeout=_DEFRAGMENT_SECONDS
+        )
         while True:
             try:
                 call.result(timeout=_STOP_POLL_SECONDS)
                 return
-            except grpc.FutureTimeoutError:
+            except TimeoutError:
                 if stop.is_set():
-                    call.cancel()
                     raise EtcdError(
                         "stopped waiting for defragmentation because the partition is stopping"
                     ) from None
-            except (grpc.RpcError, grpc.FutureCancelledError):
+            except grpc.RpcError:
                 raise EtcdError("defragmentation of the etcd member failed") from None
 
     def disarm(self) -> None:

@@ -10,10 +10,13 @@ import pytest
 
 from hsm_pool import limits
 from hsm_pool.common import inner_channels
+from hsm_pool.common.member_health import MemberHealth
 from hsm_pool.common.settings import StoreSettings
+from hsm_pool.common.threads import NO_THREAD
 from hsm_pool.partition.store import etcd_client
 from hsm_pool.partition.store.etcd_client import Committed, EtcdClient, EtcdError, Rejected
 from mhsm.etcd.v3 import rpc_pb2, rpc_pb2_grpc
+from tests.support.thread_limit import no_new_threads
 from tests.unit.partition.store.etcd_member import running_etcd
 
 REPLY_BYTES_MAX = 5 * 1024 * 1024
@@ -144,3 +147,15 @@ def test_corruption_alarm_differs_from_a_full_store_and_is_never_disarmed(
             alarm(rpc_pb2.AlarmRequest(action=rpc_pb2.AlarmRequest.DEACTIVATE, **change), timeout=60)
     status = client.member_status(0)
     assert (status.corrupt, status.alarm) == (False, False)
+
+
+@pytest.mark.slow
+def test_a_lack_of_threads_causes_only_errors_that_callers_retry(client: EtcdClient) -> None:
+    with no_new_threads("store-call"), no_new_threads("watch-cancel"):
+        assert client.member_health() == [MemberHealth.HEALTHY]
+        with pytest.raises(EtcdError, match=NO_THREAD):
+            next(client.watch(1, threading.Event()))
+        with pytest.raises(EtcdError, match=NO_THREAD):
+            client.defragment(0, threading.Event())
+    with contextlib.closing(client.watch(1, threading.Event())) as watch:
+        assert next(watch) is None
