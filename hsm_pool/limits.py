@@ -533,7 +533,10 @@ fetch it for the same time.
 """
 
 CEREMONY_SECONDS: Final = 3600
-"""How long a ceremony waits for its officers."""
+"""How long a ceremony waits for its officers by default."""
+
+CEREMONY_SECONDS_MAX: Final = 7 * 24 * 3600
+"""The longest lifetime that a caller may request for a ceremony."""
 
 BACKUP_MANIFEST_BYTES_MAX: Final = 256 * 1024
 """Maximum size in bytes of a full backup's manifest, which is sent with each restore."""

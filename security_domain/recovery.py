@@ -127,10 +127,13 @@ class Recovery:
         core.check(self._domain)
         self._core = core
 
-    def next_phase(self, officer_certificates_der: Sequence[bytes], required: int) -> tuple[bytes, Recovery]:
+    def next_phase(
+        self, officer_certificates_der: Sequence[bytes], required: int, *, everyone: bool = False
+    ) -> tuple[bytes, Recovery]:
         """Start the second phase of a share rotation, in which the new officers submit their shares.
 
-        This splits the recovered security domain among the new officers.
+        This splits the recovered security domain among the new officers. With ``everyone``, the second phase
+        needs the shares of all of them instead of a quorum.
 
         Returns:
             The new security-domain file, and a new :class:`Recovery` that collects the new officers' shares.
@@ -148,6 +151,7 @@ class Recovery:
             file,
             context.attempt_id,
             self._exchange_key,
+            everyone=everyone,
             purpose=context.purpose,
             detail=context.detail,
         )

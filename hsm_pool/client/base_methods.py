@@ -12,6 +12,7 @@ from typing import Any, TypeVar
 
 from hsm_pool.client import (
     calls,
+    ceremony_options,
     compat_calls,
     outages,
     testing_calls,
@@ -124,12 +125,33 @@ class AsyncBaseMethods:
         """
         return await self._at(calls.evidence(nonce), index)
 
+    async def _begin_ceremony(
+        self, call: Call[security_domain_pb2.Ceremony], partition: int | None
+    ) -> security_domain_pb2.Ceremony:
+        """Start a ceremony. If the partition ignores an option, cancel it and raise VersionsDiffer."""
+        index = await self.choose_partition(partition)
+        ceremony = await self._at(call, index)
+        ignored = ceremony_options.ignored_option(call.request, ceremony)
+        if not ignored:
+            return ceremony
+        outcome = "its ceremony is still in progress"
+        if not ceremony.accepted:  # a retried download may already have shares
+            with suppress(MHSMError):
+                await self.cancel_ceremony(index, ceremony.attempt_id)
+                outcome = "the ceremony was cancelled"
+        raise VersionsDiffer(
+            f"partition {index} runs older firmware that cannot {ignored}; {outcome}. Patch the pool, or "
+            "omit the option"
+        )
+
     async def download_security_domain(
         self,
         certificates_der: Sequence[bytes],
         required: int,
         request_id: str | None = None,
         partition: int | None = None,
+        *,
+        expires_in: testing_calls.Duration | None = None,
     ) -> security_domain_pb2.Ceremony:
         """Start the ceremony that creates the security domain and activates the pool.
 
@@ -140,31 +162,51 @@ class AsyncBaseMethods:
             required: The quorum: the number of officers needed to open the security domain, at least 2.
             request_id: The idempotency key, a UUID. By default, the client generates one.
             partition: The index of the partition. By default, :meth:`choose_partition` selects it.
+            expires_in: The attempt's lifetime, such as "3d": an hour by default, and at most 7 days.
         """
-        call = calls.download_security_domain(certificates_der, required, request_id)
-        return await self._at(call, await self.choose_partition(partition))
+        seconds = ceremony_options.lifetime_seconds(expires_in)
+        call = calls.download_security_domain(certificates_der, required, request_id, seconds)
+        return await self._begin_ceremony(call, partition)
 
     async def init_recovery(
-        self, partition: int | None = None, file: bytes = b""
+        self,
+        partition: int | None = None,
+        file: bytes = b"",
+        *,
+        expires_in: testing_calls.Duration | None = None,
     ) -> security_domain_pb2.Ceremony:
         """Start a ceremony that unlocks this pool, or that recovers a lost pool's security domain into it.
 
         Args:
             partition: The index of the partition. By default, :meth:`choose_partition` selects it.
             file: For a recovery, the contents of the lost pool's security-domain file.
+            expires_in: The attempt's lifetime, such as "3d": an hour by default, and at most 7 days.
         """
-        return await self._at(calls.init_recovery(file), await self.choose_partition(partition))
+        seconds = ceremony_options.lifetime_seconds(expires_in)
+        call = calls.init_recovery(file, seconds)
+        return await self._begin_ceremony(call, partition)
 
-    async def verify_security_domain(self, partition: int | None = None) -> security_domain_pb2.Ceremony:
+    async def verify_security_domain(
+        self, partition: int | None = None, *, expires_in: testing_calls.Duration | None = None
+    ) -> security_domain_pb2.Ceremony:
         """Start a ceremony that proves that a quorum of officers can open the security domain.
 
         Args:
             partition: The index of the partition. By default, :meth:`choose_partition` selects it.
+            expires_in: The attempt's lifetime, such as "3d": an hour by default, and at most 7 days.
         """
-        return await self._at(calls.verify_security_domain(), await self.choose_partition(partition))
+        seconds = ceremony_options.lifetime_seconds(expires_in)
+        call = calls.verify_security_domain(seconds)
+        return await self._begin_ceremony(call, partition)
 
     async def rotate_shares(
-        self, certificates_der: Sequence[bytes], required: int, partition: int | None = None
+        self,
+        certificates_der: Sequence[bytes],
+        required: int,
+        partition: int | None = None,
+        *,
+        expires_in: testing_calls.Duration | None = None,
+        all_new_officers: bool = False,
     ) -> security_domain_pb2.Ceremony:
         """Start a ceremony that splits the security domain's secret among a new set of officers.
 
@@ -172,13 +214,20 @@ class AsyncBaseMethods:
             certificates_der: The certificates of 3 to 10 officers, in DER.
             required: The quorum: the number of officers needed to open the security domain, at least 2.
             partition: The index of the partition. By default, :meth:`choose_partition` selects it.
+            expires_in: The attempt's lifetime, such as "3d": an hour by default, and at most 7 days.
+            all_new_officers: Whether to wait for a share from every new officer, instead of a quorum.
         """
-        return await self._at(
-            calls.rotate_shares(certificates_der, required), await self.choose_partition(partition)
-        )
+        seconds = ceremony_options.lifetime_seconds(expires_in)
+        call = calls.rotate_shares(certificates_der, required, seconds, all_new_officers=all_new_officers)
+        return await self._begin_ceremony(call, partition)
 
     async def new_generation(
-        self, certificates_der: Sequence[bytes], required: int, partition: int | None = None
+        self,
+        certificates_der: Sequence[bytes],
+        required: int,
+        partition: int | None = None,
+        *,
+        expires_in: testing_calls.Duration | None = None,
     ) -> security_domain_pb2.Ceremony:
         """Start a ceremony that replaces the security domain with a newly generated one.
 
@@ -188,10 +237,11 @@ class AsyncBaseMethods:
             certificates_der: The certificates of 3 to 10 officers, in DER.
             required: The quorum: the number of officers needed to open the security domain, at least 2.
             partition: The index of the partition. By default, :meth:`choose_partition` selects it.
+            expires_in: The attempt's lifetime, such as "3d": an hour by default, and at most 7 days.
         """
-        return await self._at(
-            calls.new_generation(certificates_der, required), await self.choose_partition(partition)
-        )
+        seconds = ceremony_options.lifetime_seconds(expires_in)
+        call = calls.new_generation(certificates_der, required, seconds)
+        return await self._begin_ceremony(call, partition)
 
     async def rotate_key_encryption_key(self, partition: int | None = None) -> int:
         """Replace the key that encrypts the pool's stored records.
@@ -243,7 +293,7 @@ class AsyncBaseMethods:
                 await self.partition_status(index)  # its short timeout detects a paused partition
                 if ceremony := await self._at(calls.get_ceremony(), index):
                     ceremonies.append(ceremony)
-        return max(ceremonies, key=lambda ceremony: ceremony.expires.ToMilliseconds(), default=None)
+        return max(ceremonies, key=ceremony_options.started_at_ms, default=None)
 
     async def cancel_ceremony(self, partition: int, attempt_id: bytes) -> None:
         """Cancel a ceremony and discard the shares submitted so far.

@@ -676,37 +676,55 @@ def _ceremony(method: str, request: Any, parse: Callable[[Any], T]) -> Call[T]:
 
 
 def download_security_domain(
-    certificates_der: Sequence[bytes], required: int, request_id: str | None = None
+    certificates_der: Sequence[bytes], required: int, request_id: str | None = None, lifetime_seconds: int = 0
 ) -> Call[security_domain_pb2.Ceremony]:
     request = message(
         security_domain_pb2.DownloadSecurityDomainRequest,
         officer_certificates_der=certificates_der,
         required=required,
         request_id=request_id_or_new(request_id),
+        lifetime_seconds=lifetime_seconds,
     )
     return _ceremony("DownloadSecurityDomain", request, lambda response: response.ceremony)
 
 
-def init_recovery(file: bytes = b"") -> Call[security_domain_pb2.Ceremony]:
-    request = message(security_domain_pb2.InitRecoveryRequest, security_domain_file=file)
+def init_recovery(file: bytes = b"", lifetime_seconds: int = 0) -> Call[security_domain_pb2.Ceremony]:
+    request = message(
+        security_domain_pb2.InitRecoveryRequest, security_domain_file=file, lifetime_seconds=lifetime_seconds
+    )
     return _ceremony("InitRecovery", request, lambda response: response.ceremony)
 
 
-def verify_security_domain() -> Call[security_domain_pb2.Ceremony]:
-    request = security_domain_pb2.VerifySecurityDomainRequest()
+def verify_security_domain(lifetime_seconds: int = 0) -> Call[security_domain_pb2.Ceremony]:
+    request = message(security_domain_pb2.VerifySecurityDomainRequest, lifetime_seconds=lifetime_seconds)
     return _ceremony("VerifySecurityDomain", request, lambda response: response.ceremony)
 
 
-def rotate_shares(certificates_der: Sequence[bytes], required: int) -> Call[security_domain_pb2.Ceremony]:
+def rotate_shares(
+    certificates_der: Sequence[bytes],
+    required: int,
+    lifetime_seconds: int = 0,
+    *,
+    all_new_officers: bool = False,
+) -> Call[security_domain_pb2.Ceremony]:
     request = message(
-        security_domain_pb2.RotateSharesRequest, officer_certificates_der=certificates_der, required=required
+        security_domain_pb2.RotateSharesRequest,
+        officer_certificates_der=certificates_der,
+        required=required,
+        lifetime_seconds=lifetime_seconds,
+        all_new_officers=all_new_officers,
     )
     return _ceremony("RotateShares", request, lambda response: response.ceremony)
 
 
-def new_generation(certificates_der: Sequence[bytes], required: int) -> Call[security_domain_pb2.Ceremony]:
+def new_generation(
+    certificates_der: Sequence[bytes], required: int, lifetime_seconds: int = 0
+) -> Call[security_domain_pb2.Ceremony]:
     request = message(
-        security_domain_pb2.NewGenerationRequest, officer_certificates_der=certificates_der, required=required
+        security_domain_pb2.NewGenerationRequest,
+        officer_certificates_der=certificates_der,
+        required=required,
+        lifetime_seconds=lifetime_seconds,
     )
     return _ceremony("NewGeneration", request, lambda response: response.ceremony)
 

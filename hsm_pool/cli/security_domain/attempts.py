@@ -21,10 +21,11 @@ from hsm_pool.cli.common.files import write_new
 from hsm_pool.cli.common.input_files import errors_for_file, fail_on_parse_error, read_bounded, read_value
 from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, partition_option
 from hsm_pool.cli.security_domain import evidence_files
-from hsm_pool.cli.security_domain.ceremony_progress import purpose, stage
+from hsm_pool.cli.security_domain.ceremony_progress import purpose, stage, untested_officers
 from hsm_pool.cli.security_domain.evidence_files import Anchors
+from hsm_pool.client import ceremony_options
 from hsm_pool.client.connection import load_connection
-from hsm_pool.errors import EvidenceRefused
+from hsm_pool.errors import EvidenceRefused, InvalidField
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.partition.attestation.evidence import exchange_key_report_data
 from hsm_pool.partition.attestation.verifier import Expected, claimed_pool_id, unverified_claims
@@ -50,6 +51,22 @@ ceremony_partition_option = partition_option(
 )
 azure_output_option = click.option(
     "--azure-output", type=NEW_FILE, help="Also write the security domain to this file, in Azure's format."
+)
+
+
+def _check_lifetime(_context: click.Context, _option: click.Parameter, value: str | None) -> str | None:
+    try:
+        ceremony_options.lifetime_seconds(value, "the value")
+    except InvalidField as error:
+        raise click.BadParameter(error.message) from None
+    return value
+
+
+expires_in_option = click.option(
+    "--expires-in",
+    metavar="DURATION",
+    callback=_check_lifetime,
+    help="How long the officers have to submit their shares, such as 8h or 3d: 1h by default, at most 7d.",
 )
 
 
@@ -252,7 +269,9 @@ def to_document(ceremony: security_domain_pb2.Ceremony) -> dict[str, Any]:
         "accepted": ceremony.accepted,
         "required": ceremony.required,
         "accepted_officers": list(ceremony.accepted_officers),
+        "untested_officers": untested_officers(ceremony),
         "complete": ceremony.complete,
+        "superseded": ceremony.superseded,
         "expires": ceremony.expires.ToJsonString(),
         "security_domain_words": words(ceremony.security_domain_file),
         "exchange_key_words": words(ceremony.exchange_public_key),

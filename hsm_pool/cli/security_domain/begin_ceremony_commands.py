@@ -7,9 +7,11 @@ import shlex
 import uuid
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
+from datetime import UTC, datetime
 from pathlib import Path
 
 import click
+from cryptography import x509
 
 from hsm_pool.cli.common.exit_codes import INTERRUPTED, Failure, fail
 from hsm_pool.cli.common.files import refuse_existing, write_new
@@ -22,6 +24,7 @@ from hsm_pool.cli.security_domain.attempts import (
     azure_output_option,
     ceremony_partition_option,
     exchange_certificate,
+    expires_in_option,
     new_officers,
     to_document,
     trust_fingerprints,
@@ -94,6 +97,13 @@ def plan(certificate_files: tuple[Path, ...], required: int, as_json: bool) -> N
     holders = new_officers(certificate_files, required)
     spare = len(holders) - required
     warnings = [] if spare else ["every officer is needed: one lost key loses the security domain"]
+    for path, officer in zip(certificate_files, holders, strict=True):
+        expires = x509.load_der_x509_certificate(officer.certificate_der).not_valid_after_utc
+        if expires < datetime.now(UTC):
+            warnings.append(
+                f"{path} expired on {expires:%Y-%m-%d}: the pool accepts it, but check that the officer "
+                "still has its key"
+            )
     rows = [
         {
             "index": index,
@@ -135,6 +145,7 @@ def plan(certificate_files: tuple[Path, ...], required: int, as_json: bool) -> N
 @_attempt_output_option("--attempt-output")
 @azure_output_option
 @click.option("--request-id", default="", help="Retry an interrupted download with its request id.")
+@expires_in_option
 @ceremony_partition_option
 @common_options
 def download(
@@ -145,6 +156,7 @@ def download(
     azure_output: Path | None,
     request_id: str,
     partition: int | None,
+    expires_in: str | None,
     common: CommonOptions,
 ) -> None:
     """Create the security domain. The pool becomes active when every officer has submitted a share.
@@ -160,7 +172,9 @@ def download(
         partition = pool.choose_partition(partition)
         require_no_ceremony(pool, set(range(PARTITIONS)) - {partition})
         with report_interruption(partition, f"or retry the download with --request-id {request_id}"):
-            ceremony = pool.download_security_domain(certificates, required, request_id, partition)
+            ceremony = pool.download_security_domain(
+                certificates, required, request_id, partition, expires_in=expires_in
+            )
             if azure_output and not ceremony.azure_security_domain_file:
                 fail(
                     "this pool has no file in Azure's format: its domain was recovered without one",
@@ -171,6 +185,7 @@ def download(
                 write_new(azure_output, ceremony.azure_security_domain_file)
             if not ceremony.complete:
                 write_attempt(attempt_output, ceremony, common.data_dir)
+    expires = "" if ceremony.complete else ceremony.expires.ToJsonString()
     common.report(
         {
             "output": str(output),
@@ -181,6 +196,7 @@ def download(
             "officers": len(certificates),
             "required": required,
             "active": ceremony.complete,
+            "expires": expires,
             "request_id": request_id,
             "words": words(ceremony.security_domain_file),
             "exchange_key_words": words(ceremony.exchange_public_key) if not ceremony.complete else "",
@@ -191,6 +207,7 @@ def download(
             f"security-domain file: {words(ceremony.security_domain_file)}",
             *([] if ceremony.complete else [f"exchange key: {words(ceremony.exchange_public_key)}"]),
             *([] if ceremony.complete else trust_fingerprints(ceremony, common.data_dir)),
+            *([f"the attempt expires at {expires}"] if expires else []),
             "the pool is active" if ceremony.complete else "the pool becomes active when all have submitted",
         ],
         next_steps="mhsm status"
@@ -213,6 +230,7 @@ def download(
     type=NEW_FILE,
     help="Where to write the exchange certificate (PEM), for az keyvault security-domain restore-blob.",
 )
+@expires_in_option
 @ceremony_partition_option
 @common_options
 def init_recovery(
@@ -220,10 +238,11 @@ def init_recovery(
     partition: int | None,
     output: Path,
     exchange_certificate_output: Path | None,
+    expires_in: str | None,
     common: CommonOptions,
 ) -> None:
     """Start a ceremony that unlocks a locked pool, or that recovers a lost pool's security domain."""
-    begin_recovery(common, partition, output, domain_file, exchange_certificate_output)
+    begin_recovery(common, partition, output, domain_file, exchange_certificate_output, expires_in)
 
 
 def begin_recovery(
@@ -232,6 +251,7 @@ def begin_recovery(
     output: Path,
     domain_file: Path | None,
     exchange_certificate_output: Path | None = None,
+    expires_in: str | None = None,
 ) -> None:
     """Start a recovery, write its attempt file to ``output``, and print the next step."""
     file = read_json(domain_file, DOCUMENT_BYTES_MAX) if domain_file else b""
@@ -248,7 +268,7 @@ def begin_recovery(
         common,
         partition,
         output,
-        lambda pool, index: pool.init_recovery(index, file),
+        lambda pool, index: pool.init_recovery(index, file, expires_in=expires_in),
         next_steps,
         domain_file,
     )
@@ -261,11 +281,17 @@ def begin_recovery(
 
 @click.command("verify", short_help="Start a test that a quorum can still decrypt its shares.")
 @_attempt_output_option("--output")
+@expires_in_option
 @ceremony_partition_option
 @common_options
-def verify(partition: int | None, output: Path, common: CommonOptions) -> None:
+def verify(partition: int | None, output: Path, expires_in: str | None, common: CommonOptions) -> None:
     """Start a read-only ceremony that tests whether a quorum of officers can decrypt the security domain."""
-    _begin(common, partition, output, Pool.verify_security_domain)
+    _begin(
+        common,
+        partition,
+        output,
+        lambda pool, index: pool.verify_security_domain(index, expires_in=expires_in),
+    )
 
 
 @click.command(
@@ -276,13 +302,21 @@ def verify(partition: int | None, output: Path, common: CommonOptions) -> None:
 @_officers
 @_required
 @_attempt_output_option("--output")
+@click.option(
+    "--all-new-officers",
+    is_flag=True,
+    help="Wait for a share from every new officer instead of a quorum, so that every key is tested.",
+)
+@expires_in_option
 @ceremony_partition_option
 @common_options
 def rotate_shares(
     certificate_files: tuple[Path, ...],
     required: int,
+    all_new_officers: bool,
     partition: int | None,
     output: Path,
+    expires_in: str | None,
     common: CommonOptions,
 ) -> None:
     """Start a ceremony that splits the existing security domain secret among new officers.
@@ -292,13 +326,21 @@ def rotate_shares(
     secret from an old security-domain file.
     """
     certificates = _certificates(certificate_files, required)
-    _begin(common, partition, output, lambda pool, index: pool.rotate_shares(certificates, required, index))
+    _begin(
+        common,
+        partition,
+        output,
+        lambda pool, index: pool.rotate_shares(
+            certificates, required, index, expires_in=expires_in, all_new_officers=all_new_officers
+        ),
+    )
 
 
 @click.command("new-generation", cls=_OfficersCommand)
 @_officers
 @_required
 @_attempt_output_option("--output")
+@expires_in_option
 @ceremony_partition_option
 @common_options
 def new_generation(
@@ -306,6 +348,7 @@ def new_generation(
     required: int,
     partition: int | None,
     output: Path,
+    expires_in: str | None,
     common: CommonOptions,
 ) -> None:
     """Start replacing the security domain. This is the only ceremony that revokes old shares.
@@ -315,7 +358,12 @@ def new_generation(
     backup afterwards.
     """
     certificates = _certificates(certificate_files, required)
-    _begin(common, partition, output, lambda pool, index: pool.new_generation(certificates, required, index))
+    _begin(
+        common,
+        partition,
+        output,
+        lambda pool, index: pool.new_generation(certificates, required, index, expires_in=expires_in),
+    )
 
 
 def _certificates(paths: tuple[Path, ...], required: int) -> list[bytes]:

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
 ATTEMPT_FILE, DOMAIN_FILE, OFFICER_KEY = "ATTEMPT.json", "SECURITY-DOMAIN.json", "OFFICER.key"
 """Placeholders for unknown file names in suggested commands."""
+SUPERSEDED = "superseded by another ceremony or by rotate-kek"
 _UNLOCKED_SECONDS = 10.0
 """How long to wait for an unlocked partition to serve requests. If it does not, ``mhsm status`` shows why."""
 _POLL_SECONDS = 0.1
@@ -46,6 +47,12 @@ def stage(ceremony: security_domain_pb2.Ceremony) -> str:
     return "new officers" if ceremony.new_file else "old quorum"
 
 
+def untested_officers(ceremony: security_domain_pb2.Ceremony) -> list[str]:
+    """Return the thumbprints of a share rotation's new officers who have not submitted a new share."""
+    tested = ceremony.accepted_officers if ceremony.new_file else ()
+    return [officer for officer in ceremony.new_officers if officer not in tested]
+
+
 def active_ceremonies(
     pool: Pool, partitions: Iterable[int] = range(PARTITIONS)
 ) -> dict[int, security_domain_pb2.Ceremony | str]:
@@ -69,7 +76,9 @@ def progress(ceremony: security_domain_pb2.Ceremony) -> str:
     parts = [purpose(ceremony).replace("_", " ")]
     if stage(ceremony):
         parts.append(f"stage: {stage(ceremony)}")
-    if ceremony.required:
+    if ceremony.superseded:
+        parts.append(SUPERSEDED)
+    elif ceremony.required:
         parts.append(f"{ceremony.accepted} of {ceremony.required} shares")
     else:
         parts.append("waits for a restore blob")
@@ -78,6 +87,8 @@ def progress(ceremony: security_domain_pb2.Ceremony) -> str:
 
 def next_command(ceremony: security_domain_pb2.Ceremony) -> str:
     """Return the command to suggest as the next step of a ceremony, with placeholders for the file names."""
+    if ceremony.superseded:
+        return f"mhsm security-domain cancel --partition {ceremony.partition_index}"
     if not ceremony.required:
         return "mhsm security-domain restore-blob --help\nmhsm security-domain upload --help"
     if ceremony.new_file and not ceremony.accepted and purpose(ceremony) != "activation":

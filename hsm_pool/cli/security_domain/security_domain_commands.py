@@ -148,7 +148,7 @@ def status(common: CommonOptions) -> None:
         ceremonies = ceremony_progress.active_ceremonies(pool)
     entries: list[dict[str, Any]] = []
     lines: list[str] = []
-    next_steps = ""
+    next_steps: list[str] = []
     for index, ceremony in ceremonies.items():
         if isinstance(ceremony, str):
             entries.append({"partition": index, "error": ceremony})
@@ -161,11 +161,15 @@ def status(common: CommonOptions) -> None:
         names = officer_names(ceremony.security_domain_file)
         for officer in ceremony.accepted_officers:
             lines.append(f"  accepted: officer {officer}  {names.get(officer, '')}".rstrip())
-        next_steps = ceremony_progress.next_command(ceremony)
+        next_steps.append(ceremony_progress.next_command(ceremony))
     missing = sum(isinstance(ceremony, str) for ceremony in ceremonies.values())
     if missing == len(ceremonies) == 1:
         lines.append(f"{_NO_CEREMONY} at the other partitions")
-    common.report({"ceremonies": entries}, text=lines or _NO_CEREMONY, next_steps=next_steps or "mhsm status")
+    common.report(
+        {"ceremonies": entries},
+        text=lines or _NO_CEREMONY,
+        next_steps="\n".join(dict.fromkeys(next_steps)) or "mhsm status",
+    )
     if missing > 1:
         click.get_current_context().exit(UNREACHABLE)
 

@@ -34,6 +34,7 @@ from hsm_pool.partition.ceremony.ceremony_attempts import (
     Attempts,
     Ceremony,
     Purpose,
+    resolve_lifetime,
 )
 from hsm_pool.partition.ceremony.ceremony_completion import complete
 from hsm_pool.partition.ceremony.repeated_download import require_same_officers
@@ -78,9 +79,13 @@ class Ceremonies:
     def current(self) -> Ceremony | None:
         with self._lock:
             attempt = self._attempts.live()
-            return attempt.snapshot() if attempt else None
+            if attempt is None:
+                return None
+            return attempt.snapshot(superseded=attempt.is_superseded(self._partition.status.header))
 
-    def download(self, certificates_der: list[bytes], required: int, request_id: str) -> Ceremony:
+    def download(
+        self, certificates_der: list[bytes], required: int, request_id: str, lifetime_seconds: int = 0
+    ) -> Ceremony:
         """Start the activation ceremony, which creates the security domain.
 
         This is idempotent: a retry returns the ceremony in progress or the completed one.
@@ -106,14 +111,20 @@ class Ceremonies:
             if status.state is not PartitionState.PROVISIONED:
                 raise AlreadyActivated("the pool is already active")
             attempt = self._attempts.live()
-            if attempt and attempt.request_digest == digest:
+            if (
+                attempt
+                and attempt.request_digest == digest
+                and lifetime_seconds in {0, attempt.lifetime_seconds}
+            ):
                 return attempt.snapshot()
             pool_id = self._partition.settings.pool_id
-            started = self._create(Purpose.ACTIVATION, pool_id, 1, certificates_der, required)
+            started = self._create(
+                Purpose.ACTIVATION, pool_id, 1, certificates_der, required, lifetime_seconds
+            )
             started.request_digest = digest
             return started.snapshot()
 
-    def init_recovery(self, file: bytes = b"") -> Ceremony:
+    def init_recovery(self, file: bytes = b"", lifetime_seconds: int = 0) -> Ceremony:
         """Start a ceremony that unlocks a locked pool, or loads a lost pool's security domain into a new one.
 
         ``file`` is the lost pool's security domain, in the native or Azure format. It is b"" for a locked
@@ -144,11 +155,11 @@ class Ceremonies:
                 )
             elif file:
                 file, azure_file = _split_by_format(file)
-            attempt = self._open(Purpose.RECOVERY, file, azure_file, sealed)
+            attempt = self._open(Purpose.RECOVERY, file, azure_file, sealed, lifetime_seconds)
             attempt.new_pool = status.state is PartitionState.PROVISIONED
             return attempt.snapshot()
 
-    def verify(self) -> Ceremony:
+    def verify(self, lifetime_seconds: int = 0) -> Ceremony:
         """Start a ceremony to check that a quorum of officers can decrypt the security domain and pool keys.
 
         Raises:
@@ -159,9 +170,19 @@ class Ceremonies:
             header = epochs.active_header(self._partition)
             file = header.security_domain_file
             azure_file = header.azure_security_domain_file
-            return self._open(Purpose.VERIFICATION, file, azure_file, header.sealed_epoch).snapshot()
+            attempt = self._open(
+                Purpose.VERIFICATION, file, azure_file, header.sealed_epoch, lifetime_seconds
+            )
+            return attempt.snapshot()
 
-    def rotate_shares(self, certificates_der: list[bytes], required: int) -> Ceremony:
+    def rotate_shares(
+        self,
+        certificates_der: list[bytes],
+        required: int,
+        lifetime_seconds: int = 0,
+        *,
+        all_new_officers: bool = False,
+    ) -> Ceremony:
         """Start a ceremony that splits the existing security domain secret among new officers.
 
         Raises:
@@ -181,13 +202,17 @@ class Ceremonies:
                 header.security_domain_file,
                 header.azure_security_domain_file,
                 header.sealed_epoch,
+                lifetime_seconds,
                 new_officers=certificates_der,
                 new_required=required,
+                all_new_officers=all_new_officers,
             )
             attempt.old_header_digest = pool_header.digest(header)
             return attempt.snapshot()
 
-    def new_generation(self, certificates_der: list[bytes], required: int) -> Ceremony:
+    def new_generation(
+        self, certificates_der: list[bytes], required: int, lifetime_seconds: int = 0
+    ) -> Ceremony:
         """Start a ceremony that replaces the security domain with a new one.
 
         Raises:
@@ -199,7 +224,12 @@ class Ceremonies:
             header = epochs.active_header(self._partition)
             domain = container.parse(header.security_domain_file)
             attempt = self._create(
-                Purpose.NEW_GENERATION, domain.pool_id, domain.generation + 1, certificates_der, required
+                Purpose.NEW_GENERATION,
+                domain.pool_id,
+                domain.generation + 1,
+                certificates_der,
+                required,
+                lifetime_seconds,
             )
             attempt.old_header_digest = pool_header.digest(header)
             return attempt.snapshot()
@@ -305,7 +335,13 @@ class Ceremonies:
     # -- starting ------------------------------------------------------------------------
 
     def _create(
-        self, purpose: Purpose, pool_id: str, generation: int, certificates_der: list[bytes], required: int
+        self,
+        purpose: Purpose,
+        pool_id: str,
+        generation: int,
+        certificates_der: list[bytes],
+        required: int,
+        lifetime_seconds: int,
     ) -> Attempt:
         attempt_id = os.urandom(ATTEMPT_ID_BYTES)
         command = ceremony_pb2.CreateCommand(
@@ -315,7 +351,8 @@ class Ceremonies:
             required=required,
             attempt_id=attempt_id,
         )
-        return self._attempts.begin(purpose, attempt_id, ceremony_pb2.CeremonyRequest(create=command))
+        request = ceremony_pb2.CeremonyRequest(create=command)
+        return self._attempts.begin(purpose, attempt_id, request, resolve_lifetime(lifetime_seconds))
 
     def _open(
         self,
@@ -323,9 +360,11 @@ class Ceremonies:
         file: bytes,
         azure_file: bytes,
         sealed: record_pb2.SealedEpoch,
+        lifetime_seconds: int,
         *,
         new_officers: list[bytes] | None = None,
         new_required: int = 0,
+        all_new_officers: bool = False,
     ) -> Attempt:
         attempt_id = os.urandom(ATTEMPT_ID_BYTES)
         is_recovery = purpose is Purpose.RECOVERY
@@ -338,9 +377,12 @@ class Ceremonies:
             give_keys=is_recovery,
             new_officer_certificates_der=new_officers or [],
             new_required=new_required,
+            all_new_officers=all_new_officers,
+            lifetime_seconds=resolve_lifetime(lifetime_seconds),
             transfer_key_name=f"mhsm-{self._partition.settings.pool_id[:16]}" if is_recovery else "",
         )
-        return self._attempts.begin(purpose, attempt_id, ceremony_pb2.CeremonyRequest(open=command))
+        request = ceremony_pb2.CeremonyRequest(open=command)
+        return self._attempts.begin(purpose, attempt_id, request, command.lifetime_seconds)
 
 
 def _split_by_format(file: bytes) -> tuple[bytes, bytes]:

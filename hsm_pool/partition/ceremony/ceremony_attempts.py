@@ -14,11 +14,13 @@ from hsm_pool.partition.attestation.evidence import exchange_key_report_data
 from hsm_pool.partition.ceremony.ceremony_start import start_child
 from hsm_pool.partition.ceremony.parent import CeremonyChild
 from hsm_pool.partition.deadline import boot_time
+from hsm_pool.partition.runtime import pool_header
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.status import PartitionState
 from mhsm.ceremony.v1 import ceremony_pb2
 from mhsm.evidence.v1 import evidence_pb2
 from mhsm.pool.v1 import pool_pb2
+from mhsm.record.v1 import record_pb2
 from security_domain.azure import transfer_key
 
 ATTEMPT_ID_BYTES = 16
@@ -71,6 +73,10 @@ class Ceremony:
     """Whether this ceremony created ``file``. If not, it is the domain's existing file."""
     new_pool: bool = False
     """True if the recovery restores the domain into a new pool; false if it unlocks a locked pool."""
+    lifetime_seconds: int = 0
+    all_new_officers: bool = False
+    superseded: bool = False
+    """Whether a change at another partition prevents the ceremony from completing."""
 
 
 @dataclass(slots=True)
@@ -92,6 +98,8 @@ class Attempt:
     new_required: int = 0
     new_file: bool = False
     new_pool: bool = False
+    lifetime_seconds: int = 0
+    all_new_officers: bool = False
     request_digest: bytes = b""
     old_header_digest: bytes = b""
     hardening: tuple[pool_pb2.HardeningMeasure.ValueType, ...] = ()
@@ -100,7 +108,15 @@ class Attempt:
     timer: threading.Timer | None = None
     """Aborts the attempt when it expires."""
 
-    def snapshot(self) -> Ceremony:
+    def is_superseded(self, header: record_pb2.PoolHeader | None) -> bool:
+        """Return whether the pool's current ``header`` prevents this attempt from completing."""
+        if header is None:
+            return False
+        if self.purpose is Purpose.VERIFICATION:
+            return header.security_domain_file != self.file
+        return bool(self.old_header_digest) and pool_header.digest(header) != self.old_header_digest
+
+    def snapshot(self, *, superseded: bool = False) -> Ceremony:
         return Ceremony(
             attempt_id=self.attempt_id,
             purpose=self.purpose,
@@ -118,7 +134,19 @@ class Attempt:
             new_required=self.new_required,
             new_file=self.new_file,
             new_pool=self.new_pool,
+            lifetime_seconds=self.lifetime_seconds,
+            all_new_officers=self.all_new_officers,
+            superseded=superseded,
         )
+
+
+def resolve_lifetime(seconds: int) -> int:
+    """Validate an attempt's requested lifetime, and replace 0 with the default."""
+    if not 0 <= seconds <= limits.CEREMONY_SECONDS_MAX:
+        raise InvalidField(
+            f"lifetime_seconds must be at most {limits.CEREMONY_SECONDS_MAX}", field="lifetime_seconds"
+        )
+    return seconds or limits.CEREMONY_SECONDS
 
 
 class Attempts:
@@ -142,7 +170,13 @@ class Attempts:
         if timer:
             timer.join()
 
-    def begin(self, purpose: Purpose, attempt_id: bytes, request: ceremony_pb2.CeremonyRequest) -> Attempt:
+    def begin(
+        self,
+        purpose: Purpose,
+        attempt_id: bytes,
+        request: ceremony_pb2.CeremonyRequest,
+        lifetime_seconds: int,
+    ) -> Attempt:
         """Start a new ceremony and its child process. The ceremony is aborted automatically when it expires.
 
         Raises:
@@ -155,7 +189,7 @@ class Attempts:
             raise CeremonyState(IN_PROGRESS)
         partition = self._partition
         child, begun = start_child(partition, request)
-        expires_at_ms = time.time_ns() // 1_000_000 + limits.CEREMONY_SECONDS * 1000
+        expires_at_ms = time.time_ns() // 1_000_000 + lifetime_seconds * 1000
         certificate = transfer_key.parse_transfer_key(begun.transfer_key) if begun.transfer_key else b""
         evidence = partition.attester.attest(
             attempt_id,
@@ -167,7 +201,7 @@ class Attempts:
             attempt_id=attempt_id,
             purpose=purpose,
             child=child,
-            expires_at=boot_time() + limits.CEREMONY_SECONDS,
+            expires_at=boot_time() + lifetime_seconds,
             expires_at_ms=expires_at_ms,
             exchange_public_key=begun.exchange_public_key,
             evidence=evidence,
@@ -178,10 +212,12 @@ class Attempts:
             new_officers=tuple(begun.new_officers),
             new_required=request.open.new_required,
             new_file=purpose in {Purpose.ACTIVATION, Purpose.NEW_GENERATION},
+            lifetime_seconds=lifetime_seconds,
+            all_new_officers=request.open.all_new_officers,
             hardening=tuple(begun.hardening),
         )
         # The shares and exchange key must not outlive the attempt, even if no further request arrives.
-        timer = threading.Timer(limits.CEREMONY_SECONDS, self._expire, (attempt,))
+        timer = threading.Timer(lifetime_seconds, self._expire, (attempt,))
         timer.daemon = True
         if not try_start(timer):
             child.close()

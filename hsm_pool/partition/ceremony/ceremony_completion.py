@@ -50,7 +50,9 @@ def complete(
             new = epochs.NewDomain(attempt.file, attempt.azure_file, backup_key)
             epochs.rotate(partition, requester, attempt.old_header_digest, new)
         case Purpose.VERIFICATION:
-            pass  # the child has opened the domain and the pool's keys
+            # The child has opened the domain and the pool's keys, but those may be days old.
+            if attempt.is_superseded(partition.status.header):
+                raise CeremonyState("the security domain was changed by a concurrent ceremony; start again")
 
 
 def replace_file(

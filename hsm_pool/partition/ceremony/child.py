@@ -49,7 +49,7 @@ from security_domain.submission import (
 fast_imports.finish_imports()
 
 _CLOCK_ERROR = timedelta(minutes=5)
-_TRANSFER_KEY_VALIDITY = timedelta(hours=2)
+_TRANSFER_KEY_MARGIN = timedelta(hours=1)
 
 
 def _refusal(error: SecurityDomainError) -> ceremony_pb2.CeremonyResponse:
@@ -115,8 +115,9 @@ class _Ceremony:
                 )
         if begin.open.transfer_key_name:
             now = datetime.now(UTC)
+            expires = now + timedelta(seconds=begin.open.lifetime_seconds)
             self._exchange = transfer_key.make_exchange_key(
-                begin.open.transfer_key_name, now - _CLOCK_ERROR, now + _TRANSFER_KEY_VALIDITY
+                begin.open.transfer_key_name, now - _CLOCK_ERROR, expires + _TRANSFER_KEY_MARGIN
             )
 
     def _signed_purpose(self) -> tuple[str, bytes]:
@@ -225,7 +226,9 @@ class _Ceremony:
         """
         certificates = self._new_officers
         required = self._open.new_required
-        self.file, self._recovery = opened.next_phase(certificates, required)
+        self.file, self._recovery = opened.next_phase(
+            certificates, required, everyone=self._open.all_new_officers
+        )
         self.azure_file = azure_domain.make(opened.opened(), self.file, certificates, required)
         self._new_officers = []
         self._azure_recovery = None

@@ -20,32 +20,43 @@ class SecurityDomainService:
         self, request: security_domain_pb2.DownloadSecurityDomainRequest, call: Call
     ) -> security_domain_pb2.DownloadSecurityDomainResponse:
         ceremony = self._domain.download(
-            call, request.officer_certificates_der, request.required, request.request_id
+            call,
+            request.officer_certificates_der,
+            request.required,
+            request.request_id,
+            request.lifetime_seconds,
         )
         return security_domain_pb2.DownloadSecurityDomainResponse(ceremony=self._message(ceremony))
 
     def InitRecovery(
         self, request: security_domain_pb2.InitRecoveryRequest, call: Call
     ) -> security_domain_pb2.InitRecoveryResponse:
-        ceremony = self._domain.init_recovery(request.security_domain_file)
+        ceremony = self._domain.init_recovery(request.security_domain_file, request.lifetime_seconds)
         return security_domain_pb2.InitRecoveryResponse(ceremony=self._message(ceremony))
 
     def VerifySecurityDomain(
         self, request: security_domain_pb2.VerifySecurityDomainRequest, call: Call
     ) -> security_domain_pb2.VerifySecurityDomainResponse:
-        ceremony = self._domain.verify()
+        ceremony = self._domain.verify(request.lifetime_seconds)
         return security_domain_pb2.VerifySecurityDomainResponse(ceremony=self._message(ceremony))
 
     def RotateShares(
         self, request: security_domain_pb2.RotateSharesRequest, call: Call
     ) -> security_domain_pb2.RotateSharesResponse:
-        ceremony = self._domain.rotate_shares(request.officer_certificates_der, request.required)
+        ceremony = self._domain.rotate_shares(
+            request.officer_certificates_der,
+            request.required,
+            request.lifetime_seconds,
+            all_new_officers=request.all_new_officers,
+        )
         return security_domain_pb2.RotateSharesResponse(ceremony=self._message(ceremony))
 
     def NewGeneration(
         self, request: security_domain_pb2.NewGenerationRequest, call: Call
     ) -> security_domain_pb2.NewGenerationResponse:
-        ceremony = self._domain.new_generation(request.officer_certificates_der, request.required)
+        ceremony = self._domain.new_generation(
+            request.officer_certificates_der, request.required, request.lifetime_seconds
+        )
         return security_domain_pb2.NewGenerationResponse(ceremony=self._message(ceremony))
 
     def SubmitShare(
@@ -102,6 +113,9 @@ class SecurityDomainService:
             new_required=ceremony.new_required,
             new_file=ceremony.new_file,
             new_pool=ceremony.new_pool,
+            lifetime_seconds=ceremony.lifetime_seconds,
+            all_new_officers=ceremony.all_new_officers,
+            superseded=ceremony.superseded,
         )
         if ceremony.file:
             domain = container.parse(ceremony.file)

@@ -50,22 +50,35 @@ class SecurityDomain:
         officers = container.parse(header.security_domain_file).officers
         return header.generation, [officer.certificate_der for officer in officers]
 
-    def download(self, call: Call, certificates: Iterable[bytes], required: int, request_id: str) -> Ceremony:
+    def download(
+        self,
+        call: Call,
+        certificates: Iterable[bytes],
+        required: int,
+        request_id: str,
+        lifetime_seconds: int = 0,
+    ) -> Ceremony:
         """Create the security domain (:meth:`Ceremonies.download`), or return that of an active pool."""
         officers = officer_certificates(certificates)
         try:
-            return self._ceremonies.download(officers, required, values.request_id(request_id))
+            return self._ceremonies.download(
+                officers, required, values.request_id(request_id), lifetime_seconds
+            )
         except AlreadyActivated:
             header = repeated_download.current_header(self._partition, officers, required, call.deadline)
             return completed_activation(header)
 
-    def rotate_shares(self, certificates: Iterable[bytes], required: int) -> Ceremony:
+    def rotate_shares(
+        self, certificates: Iterable[bytes], required: int, lifetime_seconds: int, *, all_new_officers: bool
+    ) -> Ceremony:
         """Split the security domain's secret among new officers; see :meth:`Ceremonies.rotate_shares`."""
-        return self._ceremonies.rotate_shares(officer_certificates(certificates), required)
+        return self._ceremonies.rotate_shares(
+            officer_certificates(certificates), required, lifetime_seconds, all_new_officers=all_new_officers
+        )
 
-    def new_generation(self, certificates: Iterable[bytes], required: int) -> Ceremony:
+    def new_generation(self, certificates: Iterable[bytes], required: int, lifetime_seconds: int) -> Ceremony:
         """Start a ceremony that replaces the security domain; see :meth:`Ceremonies.new_generation`."""
-        return self._ceremonies.new_generation(officer_certificates(certificates), required)
+        return self._ceremonies.new_generation(officer_certificates(certificates), required, lifetime_seconds)
 
     def rotate_key_encryption_key(self, call: Call) -> int:
         """Replace the key-encryption key; see :meth:`Ceremonies.rotate_key_encryption_key`."""

@@ -85,6 +85,9 @@ class Ceremony(_message.Message):
     NEW_REQUIRED_FIELD_NUMBER: _builtins.int
     NEW_FILE_FIELD_NUMBER: _builtins.int
     NEW_POOL_FIELD_NUMBER: _builtins.int
+    LIFETIME_SECONDS_FIELD_NUMBER: _builtins.int
+    ALL_NEW_OFFICERS_FIELD_NUMBER: _builtins.int
+    SUPERSEDED_FIELD_NUMBER: _builtins.int
     attempt_id: _builtins.bytes
     """16 random bytes that identify the attempt. Each submission is bound to them."""
     purpose: Global___CeremonyPurpose.ValueType
@@ -120,6 +123,18 @@ class Ceremony(_message.Message):
     new_pool: _builtins.bool
     """In a recovery: true if a new pool receives a lost pool's security domain, false if a locked pool is being
     unlocked.
+    """
+    lifetime_seconds: _builtins.int
+    """Seconds from the start of the attempt to its expiry. Release 1.4 and earlier ignore the requested
+    lifetime, allow an hour, and do not set this field.
+    """
+    all_new_officers: _builtins.bool
+    """In a rotation: whether every new officer must submit a share. Release 1.4 and earlier ignore that request,
+    and do not set this field.
+    """
+    superseded: _builtins.bool
+    """True if the ceremony cannot complete, because the security domain or the key-encryption key was changed
+    at another partition. Cancel it.
     """
     @_builtins.property
     def expires(self) -> _timestamp_pb2.Timestamp:
@@ -161,10 +176,13 @@ class Ceremony(_message.Message):
         new_required: _builtins.int = ...,
         new_file: _builtins.bool = ...,
         new_pool: _builtins.bool = ...,
+        lifetime_seconds: _builtins.int = ...,
+        all_new_officers: _builtins.bool = ...,
+        superseded: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["evidence", b"evidence", "expires", b"expires"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted", b"accepted", "accepted_officers", b"accepted_officers", "attempt_id", b"attempt_id", "azure_security_domain_file", b"azure_security_domain_file", "complete", b"complete", "evidence", b"evidence", "exchange_public_key", b"exchange_public_key", "expires", b"expires", "generation", b"generation", "new_file", b"new_file", "new_officers", b"new_officers", "new_pool", b"new_pool", "new_required", b"new_required", "partition_index", b"partition_index", "pool_id", b"pool_id", "purpose", b"purpose", "required", b"required", "security_domain_file", b"security_domain_file", "transfer_key", b"transfer_key"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted", b"accepted", "accepted_officers", b"accepted_officers", "all_new_officers", b"all_new_officers", "attempt_id", b"attempt_id", "azure_security_domain_file", b"azure_security_domain_file", "complete", b"complete", "evidence", b"evidence", "exchange_public_key", b"exchange_public_key", "expires", b"expires", "generation", b"generation", "lifetime_seconds", b"lifetime_seconds", "new_file", b"new_file", "new_officers", b"new_officers", "new_pool", b"new_pool", "new_required", b"new_required", "partition_index", b"partition_index", "pool_id", b"pool_id", "purpose", b"purpose", "required", b"required", "security_domain_file", b"security_domain_file", "superseded", b"superseded", "transfer_key", b"transfer_key"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -179,10 +197,13 @@ class DownloadSecurityDomainRequest(_message.Message):
     OFFICER_CERTIFICATES_DER_FIELD_NUMBER: _builtins.int
     REQUIRED_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
+    LIFETIME_SECONDS_FIELD_NUMBER: _builtins.int
     required: _builtins.int
     """Quorum, 2-10 and at most the number of officers."""
     request_id: _builtins.str
     """Idempotency key: a UUID, 36 characters."""
+    lifetime_seconds: _builtins.int
+    """Seconds until the attempt expires, at most 7 days; 0 for an hour. See Ceremony.lifetime_seconds."""
     @_builtins.property
     def officer_certificates_der(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """3-10 officers' certificates, DER; distinct RSA keys of 2048 bits or more."""
@@ -193,10 +214,11 @@ class DownloadSecurityDomainRequest(_message.Message):
         officer_certificates_der: _abc.Iterable[_builtins.bytes] | None = ...,
         required: _builtins.int = ...,
         request_id: _builtins.str = ...,
+        lifetime_seconds: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["officer_certificates_der", b"officer_certificates_der", "request_id", b"request_id", "required", b"required"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["lifetime_seconds", b"lifetime_seconds", "officer_certificates_der", b"officer_certificates_der", "request_id", b"request_id", "required", b"required"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -235,18 +257,22 @@ class InitRecoveryRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     SECURITY_DOMAIN_FILE_FIELD_NUMBER: _builtins.int
+    LIFETIME_SECONDS_FIELD_NUMBER: _builtins.int
     security_domain_file: _builtins.bytes
     """For a pool that is not active: the file of the pool to recover, in the native or Azure format, or empty
     if a restore blob will supply it. Empty for a locked pool, which stores its own file.
     """
+    lifetime_seconds: _builtins.int
+    """Seconds until the attempt expires, at most 7 days; 0 for an hour. See Ceremony.lifetime_seconds."""
     def __init__(
         self,
         *,
         security_domain_file: _builtins.bytes = ...,
+        lifetime_seconds: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["security_domain_file", b"security_domain_file"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["lifetime_seconds", b"lifetime_seconds", "security_domain_file", b"security_domain_file"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -282,12 +308,17 @@ class VerifySecurityDomainRequest(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    LIFETIME_SECONDS_FIELD_NUMBER: _builtins.int
+    lifetime_seconds: _builtins.int
+    """Seconds until the attempt expires, at most 7 days; 0 for an hour. See Ceremony.lifetime_seconds."""
     def __init__(
         self,
+        *,
+        lifetime_seconds: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["lifetime_seconds", b"lifetime_seconds"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -325,8 +356,14 @@ class RotateSharesRequest(_message.Message):
 
     OFFICER_CERTIFICATES_DER_FIELD_NUMBER: _builtins.int
     REQUIRED_FIELD_NUMBER: _builtins.int
+    LIFETIME_SECONDS_FIELD_NUMBER: _builtins.int
+    ALL_NEW_OFFICERS_FIELD_NUMBER: _builtins.int
     required: _builtins.int
     """New quorum, 2-10 and at most the number of new officers."""
+    lifetime_seconds: _builtins.int
+    """Seconds until the attempt expires, at most 7 days; 0 for an hour. See Ceremony.lifetime_seconds."""
+    all_new_officers: _builtins.bool
+    """Wait for a share from every new officer, instead of a quorum. See Ceremony.all_new_officers."""
     @_builtins.property
     def officer_certificates_der(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """3-10 certificates of the new officers, DER."""
@@ -336,10 +373,12 @@ class RotateSharesRequest(_message.Message):
         *,
         officer_certificates_der: _abc.Iterable[_builtins.bytes] | None = ...,
         required: _builtins.int = ...,
+        lifetime_seconds: _builtins.int = ...,
+        all_new_officers: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["officer_certificates_der", b"officer_certificates_der", "required", b"required"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["all_new_officers", b"all_new_officers", "lifetime_seconds", b"lifetime_seconds", "officer_certificates_der", b"officer_certificates_der", "required", b"required"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -377,8 +416,11 @@ class NewGenerationRequest(_message.Message):
 
     OFFICER_CERTIFICATES_DER_FIELD_NUMBER: _builtins.int
     REQUIRED_FIELD_NUMBER: _builtins.int
+    LIFETIME_SECONDS_FIELD_NUMBER: _builtins.int
     required: _builtins.int
     """New quorum, 2-10 and at most the number of new officers."""
+    lifetime_seconds: _builtins.int
+    """Seconds until the attempt expires, at most 7 days; 0 for an hour. See Ceremony.lifetime_seconds."""
     @_builtins.property
     def officer_certificates_der(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """3-10 certificates of the new officers, DER."""
@@ -388,10 +430,11 @@ class NewGenerationRequest(_message.Message):
         *,
         officer_certificates_der: _abc.Iterable[_builtins.bytes] | None = ...,
         required: _builtins.int = ...,
+        lifetime_seconds: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["officer_certificates_der", b"officer_certificates_der", "required", b"required"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["lifetime_seconds", b"lifetime_seconds", "officer_certificates_der", b"officer_certificates_der", "required", b"required"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
