@@ -45,6 +45,10 @@ class InvalidOfficers(SecurityDomainError):
     """An officer's certificate or key, the number of officers, or the quorum size is invalid."""
 
 
+class KeyUnavailable(SecurityDomainError):
+    """The token that holds an officer's key cannot be used. This says nothing about the share."""
+
+
 class InvalidShare(SecurityDomainError):
     """A share is malformed."""
 

@@ -12,7 +12,7 @@ from typing import Any
 
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes
-from cryptography.hazmat.primitives.asymmetric import padding, rsa
+from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
 
 from security_domain import container, shares
@@ -26,6 +26,7 @@ from security_domain.errors import (
     ShareRefused,
     SubmissionRefused,
 )
+from security_domain.private_key import PSS, PrivateKey, sign_pss
 from security_domain.wrapping import SUITE, unwrap_by_officer
 
 FORMAT = "mhsm-share-submission/1"
@@ -57,7 +58,6 @@ _SHARE_FIELDS: dict[str, type] = {
     "total": int,
     "mnemonic": str,
 }
-_PADDING = padding.PSS(padding.MGF1(hashes.SHA256()), hashes.SHA256.digest_size)
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,7 +120,7 @@ class Context(AttemptContext):
         return self.hpke_info("mhsm-sd/submission/v1", self.pool_id, self.generation, officer=officer)
 
 
-def own_entry(file: SecurityDomainFile, private_key: rsa.RSAPrivateKey) -> OfficerEntry:
+def own_entry(file: SecurityDomainFile, private_key: PrivateKey) -> OfficerEntry:
     """Return the entry of the officer who holds ``private_key``, or raise InvalidShare."""
     own = private_key.public_key().public_numbers()
     for entry in file.officers:
@@ -129,7 +129,7 @@ def own_entry(file: SecurityDomainFile, private_key: rsa.RSAPrivateKey) -> Offic
     raise InvalidShare("this security domain has no share for this key")
 
 
-def open_own_share(file: SecurityDomainFile, private_key: rsa.RSAPrivateKey) -> tuple[OfficerEntry, str]:
+def open_own_share(file: SecurityDomainFile, private_key: PrivateKey) -> tuple[OfficerEntry, str]:
     """Decrypt the share of the officer who holds ``private_key``. Return the officer's entry and the share.
 
     Raises:
@@ -162,7 +162,7 @@ def officers_digest(thumbprints: Sequence[str], required: int) -> bytes:
 
 def make_submission(
     file: bytes,
-    officer_private_key: rsa.RSAPrivateKey,
+    officer_private_key: PrivateKey,
     attempt_id: bytes,
     exchange_public_key: bytes,
     purpose: str = RECOVERY,
@@ -202,7 +202,7 @@ def make_submission(
     )
 
 
-def seal_submission(context: Context, officer: str, private_key: rsa.RSAPrivateKey, mnemonic: str) -> bytes:
+def seal_submission(context: Context, officer: str, private_key: PrivateKey, mnemonic: str) -> bytes:
     """Build an officer's submission: encrypt the share to the ceremony's exchange key, and sign the message.
 
     The share (``mnemonic``) is not validated here; :func:`make_submission` does that before it calls this
@@ -245,9 +245,9 @@ def open_with_exchange_key(sealed: bytes, key: X25519PrivateKey, info: bytes, of
         ) from None
 
 
-def sign(fields: Mapping[str, Any], private_key: rsa.RSAPrivateKey) -> bytes:
+def sign(fields: Mapping[str, Any], private_key: PrivateKey) -> bytes:
     """Sign a share submission with the officer's key. Return JSON that holds ``fields`` and the signature."""
-    signature = private_key.sign(canonical(fields), _PADDING, hashes.SHA256())
+    signature = sign_pss(private_key, canonical(fields))
     return canonical({**fields, "signature": encode(signature)})
 
 
@@ -255,7 +255,7 @@ def check_signature(fields: Mapping[str, Any], public_key: rsa.RSAPublicKey, off
     """Verify a signature created by :func:`sign`, or raise SubmissionRefused."""
     signed = canonical({name: value for name, value in fields.items() if name != "signature"})
     try:
-        public_key.verify(decode(fields["signature"]), signed, _PADDING, hashes.SHA256())
+        public_key.verify(decode(fields["signature"]), signed, PSS, hashes.SHA256())
     except (InvalidSignature, InvalidFile):
         raise SubmissionRefused("the submission is not signed by this officer", officer) from None
 

@@ -17,10 +17,12 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from joserfc import jwe
 from joserfc.errors import JoseError
+from joserfc.jwa import JWEAlgModel, JWEKeyEncryption
 from joserfc.jwk import RSAKey
 
 from security_domain.encoding import bind
 from security_domain.errors import InvalidFile, InvalidShare
+from security_domain.private_key import OAEP, PrivateKey, decrypt_oaep
 from security_domain.secret import Secret
 
 ALGORITHMS = ["RSA-OAEP-256", "A256GCM"]
@@ -37,6 +39,38 @@ class Registry(jwe.JWERegistry):
 
     max_encrypted_key_length = 1366
     """The encoded length of a key that is encrypted with RSA-8192."""
+
+
+class _KeyEncryption(JWEKeyEncryption):
+    """RSA-OAEP-256 for any PrivateKey. joserfc's own implementation needs the key in memory."""
+
+    name = "RSA-OAEP-256"
+
+    def __init__(self, key: PrivateKey) -> None:
+        self._key = key
+
+    def encrypt_cek(self, cek: bytes, recipient: jwe.Recipient[Any]) -> bytes:  # noqa: ARG002
+        return self._key.public_key().encrypt(cek, OAEP)
+
+    def decrypt_cek(self, recipient: jwe.Recipient[Any]) -> bytes:
+        return decrypt_oaep(self._key, recipient.encrypted_key or b"")
+
+
+class _KeyRegistry(Registry):
+    def __init__(self, key: PrivateKey, encryption: str) -> None:
+        super().__init__(algorithms=[_KeyEncryption.name, encryption])
+        self._algorithm = _KeyEncryption(key)
+
+    def get_alg(self, name: str) -> JWEAlgModel:
+        super().get_alg(name)  # rejects every other algorithm
+        return self._algorithm
+
+
+def decrypt_jwe(key: PrivateKey, token: str, encryption: str) -> jwe.CompactEncryption:
+    """Decrypt a compact JWE whose ``alg`` must be RSA-OAEP-256, and whose ``enc`` must be ``encryption``."""
+    return jwe.decrypt_compact(
+        token, RSAKey.import_key(key.public_key()), registry=_KeyRegistry(key, encryption)
+    )
 
 
 _REGISTRY = Registry(algorithms=ALGORITHMS)
@@ -73,12 +107,12 @@ def wrap_to_officer(public_key: rsa.RSAPublicKey, thumbprint: str, plaintext: by
     return jwe.encrypt_compact(header, plaintext, RSAKey.import_key(public_key), registry=_REGISTRY)
 
 
-def unwrap_by_officer(private_key: rsa.RSAPrivateKey, thumbprint: str, token: str) -> bytes:
+def unwrap_by_officer(private_key: PrivateKey, thumbprint: str, token: str) -> bytes:
     """Decrypt a compact JWE. Raise InvalidShare if it is for another key or was changed."""
     if len(token) > JWE_CHARACTERS_MAX:
         raise InvalidShare(f"a wrapped share must be at most {JWE_CHARACTERS_MAX} characters")
     try:
-        decrypted = jwe.decrypt_compact(token, RSAKey.import_key(private_key), registry=_REGISTRY)
+        decrypted = decrypt_jwe(private_key, token, "A256GCM")
     except (JoseError, ValueError):
         raise InvalidShare("the wrapped share cannot be decrypted with this key") from None
     if decrypted.headers() != _jwe_header(thumbprint) or decrypted.plaintext is None:

@@ -13,8 +13,6 @@ import uuid
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from cryptography.hazmat.primitives.asymmetric import rsa
-
 from security_domain.azure import sharing, tokens
 from security_domain.azure.items import (
     DOCUMENT_BYTES_MAX,
@@ -28,6 +26,7 @@ from security_domain.azure.items import (
 from security_domain.encoding import bind, canonical, check_object, decode
 from security_domain.errors import InvalidFile, InvalidOfficers, InvalidShare, RejectionReason
 from security_domain.officers import OFFICERS_MAX, OFFICERS_MIN, QUORUM_MIN, check_officers
+from security_domain.private_key import PrivateKey
 from security_domain.secret import Secret
 
 __all__ = [
@@ -176,7 +175,7 @@ def parse(data: bytes) -> Document:
     return Document(shared["required"], shares, parse_all(fields["EncData"]), digest)
 
 
-def open_share(document: Document, private_key: rsa.RSAPrivateKey, thumbprint: str) -> Secret:
+def open_share(document: Document, private_key: PrivateKey, thumbprint: str) -> Secret:
     """Decrypt an officer's share.
 
     Args:

@@ -12,8 +12,6 @@ import hmac
 import os
 from collections.abc import Sequence
 
-from cryptography.hazmat.primitives.asymmetric import rsa
-
 from security_domain.azure import sharing, tokens
 from security_domain.azure.document import Document, open_items, open_share
 from security_domain.azure.items import Item, open_all, parse_all, parse_json, seal_all
@@ -21,6 +19,7 @@ from security_domain.azure.transfer_key import public_key, thumbprint
 from security_domain.encoding import canonical, check_object, decode_lenient, encode
 from security_domain.errors import InvalidFile, InvalidShare, QuorumMissing, ShareRefused
 from security_domain.officers import parse_officer
+from security_domain.private_key import PrivateKey
 from security_domain.secret import Secret
 
 __all__ = ["make_restore_blob", "open_restore_blob"]
@@ -30,7 +29,7 @@ _KEY_ID = "not used"
 
 def make_restore_blob(
     document: Document,
-    officers: Sequence[tuple[rsa.RSAPrivateKey, bytes]],
+    officers: Sequence[tuple[PrivateKey, bytes]],
     exchange_certificate_der: bytes,
 ) -> bytes:
     """Create a restore blob, which transfers a security domain to the pool that is being recovered.
@@ -83,7 +82,7 @@ def make_restore_blob(
             secret.wipe()
 
 
-def _open_share(document: Document, private_key: rsa.RSAPrivateKey, certificate_der: bytes) -> Secret:
+def _open_share(document: Document, private_key: PrivateKey, certificate_der: bytes) -> Secret:
     """Decrypt an officer's share, and add the officer's thumbprint to any error.
 
     Raises:
@@ -99,9 +98,7 @@ def _open_share(document: Document, private_key: rsa.RSAPrivateKey, certificate_
         raise ShareRefused(str(error), officer.thumbprint) from None
 
 
-def open_restore_blob(
-    blob: bytes, private_key: rsa.RSAPrivateKey, exchange_certificate_der: bytes
-) -> list[Item]:
+def open_restore_blob(blob: bytes, private_key: PrivateKey, exchange_certificate_der: bytes) -> list[Item]:
     """Decrypt a restore blob created by this library or by Azure's clients.
 
     Args:

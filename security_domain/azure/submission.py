@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from security_domain.azure import document as azure_document
@@ -27,6 +26,7 @@ from security_domain.errors import (
     SubmissionRefused,
 )
 from security_domain.officers import parse_officer
+from security_domain.private_key import PrivateKey
 from security_domain.secret import Secret
 from security_domain.submission import (
     RECOVERY,
@@ -73,7 +73,7 @@ class Context(AttemptContext):
 
 def make_submission(
     document: Document,
-    officer_private_key: rsa.RSAPrivateKey,
+    officer_private_key: PrivateKey,
     officer_certificate_der: bytes,
     attempt_id: bytes,
     exchange_public_key: bytes,
@@ -111,7 +111,7 @@ def make_submission(
 
 
 def seal_submission(
-    context: Context, certificate_der: bytes, private_key: rsa.RSAPrivateKey, share: Secret
+    context: Context, certificate_der: bytes, private_key: PrivateKey, share: Secret
 ) -> bytes:
     """Build an officer's submission: encrypt the share to the ceremony's exchange key, and sign the message.
 

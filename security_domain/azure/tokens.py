@@ -16,9 +16,10 @@ from joserfc import jwe
 from joserfc.jwk import OctKey, RSAKey
 
 from security_domain.encoding import decode, field_mismatch
-from security_domain.errors import InvalidFile
+from security_domain.errors import InvalidFile, KeyUnavailable
+from security_domain.private_key import PrivateKey
 from security_domain.secret import Secret
-from security_domain.wrapping import Registry
+from security_domain.wrapping import Registry, decrypt_jwe
 
 __all__ = ["check_form", "seal", "unseal", "unwrap", "wrap"]
 
@@ -44,18 +45,23 @@ def wrap(public_key: rsa.RSAPublicKey, plaintext: Secret, key_id: str) -> str:
     return jwe.encrypt_compact(header, plaintext.reveal(), RSAKey.import_key(public_key), registry=_WRAPPING)
 
 
-def unwrap(private_key: rsa.RSAPrivateKey, token: str) -> Secret:
+def unwrap(private_key: PrivateKey, token: str) -> Secret:
     """Decrypt a JWE that holds a share or a key. The JWE's ``kid`` header may be any string.
 
     Raises:
-        InvalidFile: Decryption failed, for any reason.
+        InvalidFile: Decryption failed, for any other reason than a failure of the key's token.
+        KeyUnavailable: The key's token failed.
     """
-    with contextlib.suppress(Exception):  # all parser and cipher errors must look the same
+    try:
         check_form(token, "RSA-OAEP-256", KEY_CHARACTERS_MAX)
-        decrypted = jwe.decrypt_compact(token, RSAKey.import_key(private_key), registry=_WRAPPING)
-        if decrypted.plaintext is not None:
-            return Secret(decrypted.plaintext)
-    raise InvalidFile(REFUSED)
+        plaintext = decrypt_jwe(private_key, token, _ENCRYPTION).plaintext
+    except KeyUnavailable:
+        raise
+    except Exception:  # noqa: BLE001 - all parser and cipher errors must look the same
+        plaintext = None
+    if plaintext is None:
+        raise InvalidFile(REFUSED)
+    return Secret(plaintext)
 
 
 def seal(key: Secret, plaintext: Secret, tag: str) -> str:

@@ -17,8 +17,8 @@ from tests.support.running_pool import ROOT
 from tests.support.source_imports import imported_names
 
 PACKAGES = ("hsm_pool", "fabric_controller", "security_domain")
-NOT_INSTALLED_WITH_THE_PRODUCT = ("azure.identity", "azure.keyvault", "pytest", "testcontainers")
-"""Imported only by hsm_pool.testing, and declared by the extras "testing" and "testcontainers"."""
+NOT_INSTALLED_WITH_THE_PRODUCT = ("azure.identity", "azure.keyvault", "pkcs11", "pytest", "testcontainers")
+"""Declared by the extras "pkcs11", "testing" and "testcontainers"."""
 GROUPS = tomllib.loads((ROOT / "pyproject.toml").read_text())["dependency-groups"]
 RELEASED_EXTRAS = {
     "azure": "azure-cli",
@@ -32,6 +32,7 @@ RELEASED_EXTRAS = {
     "object-store": "moto",
     "released": "cheroot",
     "test": "hypothesis",
+    "pkcs11": "python-pkcs11",
     "testcontainers": "testcontainers",
     "testing": "azure-identity",
     "vectors": "psec",

@@ -12,7 +12,7 @@ from hsm_pool.cli.common.exit_codes import FAILED, Failure, fail
 from hsm_pool.cli.common.runner import failure_of
 from hsm_pool.errors import InvalidField
 from security_domain import saved_json, saved_text
-from security_domain.errors import SecurityDomainError, UnreadableFile
+from security_domain.errors import KeyUnavailable, SecurityDomainError, UnreadableFile
 
 _ENCODING_OVERHEAD = 4
 """Factor by which indentation and UTF-16 can make a document larger than its canonical form."""
@@ -23,6 +23,8 @@ def errors_for_file(path: Path, next_steps: str = "") -> Iterator[None]:
     """Prefix errors about a file's content with its name. ``next_steps`` is for errors without a hint."""
     try:
         yield
+    except KeyUnavailable:
+        raise  # the token is at fault, not the file
     except (SecurityDomainError, InvalidField) as error:
         cause = failure_of(error)
         raise Failure(

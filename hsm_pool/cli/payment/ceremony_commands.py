@@ -29,9 +29,12 @@ from hsm_pool.cli.common.prompts import confirmed
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.cli.payment import components
 from hsm_pool.cli.security_domain.officer_keys import (
-    OFFICER_FILE,
-    OfficerKey,
+    OFFICER_KEY,
+    OFFICER_KEY_HELP,
+    KeyFile,
+    KeyLocation,
     PasswordFiles,
+    find_key,
     password_file_option,
 )
 from hsm_pool.client.payment import PaymentAdmin
@@ -88,15 +91,13 @@ def propose(proposal: Proposal, options: ProposalOptions, next_steps: str = "mhs
     with connect_admin(options.common) as admin:
         ceremony = admin.begin(proposal, options.request_id)
         for file in keys[: ceremony.required]:
-            ceremony = admin.approve(ceremony.ceremony_id, approvals.sign(OfficerKey(file).load(), ceremony))
+            ceremony = admin.approve(ceremony.ceremony_id, approvals.sign(KeyFile(file).load(), ceremony))
     _report(ceremony, options.common, next_steps)
 
 
 @click.command(short_help="Approve the pending change, as an officer.")
 @click.argument("ceremony_id", required=False)
-@click.option(
-    "--officer-key", "key_file", type=OFFICER_FILE, required=True, help="The officer's private key."
-)
+@click.option("--officer-key", "key_file", type=OFFICER_KEY, required=True, help=OFFICER_KEY_HELP)
 @password_file_option
 @click.option("--component", "component_file", type=EXISTING_FILE, help="The officer's component file.")
 @click.option("--check-value", metavar="HEX", help="The component's check value; required with --component.")
@@ -104,7 +105,7 @@ def propose(proposal: Proposal, options: ProposalOptions, next_steps: str = "mhs
 @as_administrator
 def approve(
     ceremony_id: str | None,
-    key_file: Path,
+    key_file: KeyLocation,
     passwords: PasswordFiles,
     component_file: Path | None,
     check_value: str | None,
@@ -139,7 +140,7 @@ def approve(
         echo(*ceremony.statement.splitlines(), err=True)
         if not yes and not confirmed("Approve this?", "add --yes"):
             fail("not approved; nothing was sent")
-        signature = approvals.sign(OfficerKey(key_file, passwords).load(), ceremony, component)
+        signature = approvals.sign(find_key(key_file, passwords).load(), ceremony, component)
         ceremony = admin.approve(ceremony.ceremony_id, signature, component)
     _report(ceremony, common, "mhsm payment transcript --output transcript.json")
 

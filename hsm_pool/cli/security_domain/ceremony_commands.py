@@ -23,11 +23,9 @@ from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import failure_of
 from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.common.terminal import echo
-from hsm_pool.cli.security_domain import ceremony_progress
+from hsm_pool.cli.security_domain import ceremony_progress, token_uri
 from hsm_pool.cli.security_domain.officer_keys import (
-    TOKENS_UNSUPPORTED,
     PasswordFiles,
-    is_token_uri,
     password_file_option,
 )
 from hsm_pool.client import audit_calls
@@ -370,7 +368,12 @@ def _find_plan(name: str) -> Plan:
         path = built_in
     if not path.is_file():
         raise PlanRefused("there is no plan file or built-in plan with this name; see mhsm ceremony list")
-    return read_plan(path)
+    plan = read_plan(path)
+    try:
+        token_uri.reject_pin(plan.text)  # the transcript includes the plan
+    except ValueError as error:
+        raise PlanRefused(str(error)) from None
+    return plan
 
 
 def _data_directory(data_dir: Path) -> str:
@@ -378,9 +381,13 @@ def _data_directory(data_dir: Path) -> str:
 
 
 def _check_parameter(parameter: Parameter, value: str) -> str:
-    # Reject a token's URI before it is displayed and recorded, because it may contain a PIN.
-    if parameter.kind == "path" and is_token_uri(value):
-        raise PlanRefused(f"parameter {parameter.name}: {TOKENS_UNSUPPORTED}")
+    # A PIN must be rejected before the value is displayed and recorded.
+    try:
+        token_uri.reject_pin(value)
+        if parameter.kind == "path" and token_uri.is_token_uri(value):
+            token_uri.parse(value)
+    except ValueError as error:
+        raise PlanRefused(f"parameter {parameter.name}: {error}") from None
     return check_value(parameter, value)
 
 

@@ -1,4 +1,4 @@
-"""Reads an officer's private key, and gets its passphrase from a file or the terminal."""
+"""Finds an officer's key in a file or on a token, and gets its passphrase or PIN."""
 
 from __future__ import annotations
 
@@ -15,31 +15,45 @@ from hsm_pool.cli.common.exit_codes import USAGE, Failure, fail
 from hsm_pool.cli.common.home_paths import expand_home
 from hsm_pool.cli.common.input_files import errors_for_file, read_bounded, read_undecoded_text
 from hsm_pool.cli.common.prompts import has_terminal
-from hsm_pool.cli.common.terminal import escape
+from hsm_pool.cli.common.terminal import echo, escape
+from hsm_pool.cli.security_domain import token_uri
+from hsm_pool.cli.security_domain.token_uri import TokenUri, is_token_uri
 from hsm_pool.errors import InvalidField
 from hsm_pool.limits import CERTIFICATE_PASSWORD_LENGTH_MAX
 from security_domain import officers, pem, saved_text
 from security_domain.errors import UnreadableFile
+from security_domain.private_key import PrivateKey
+from security_domain.secret import Secret
 
-TOKENS_UNSUPPORTED = (
-    "PKCS #11 tokens and smart cards are not supported; an officer's key and certificate must be files"
-)
-"""It omits the URI, which may contain a PIN."""
+KeyLocation = Path | TokenUri
 
 
-def is_token_uri(value: object) -> bool:
-    return str(value).strip().lower().startswith("pkcs11:")
+def _parse_uri(text: str) -> TokenUri:
+    try:
+        return token_uri.parse(text)
+    except ValueError as error:
+        raise click.BadParameter(str(error)) from None
+
+
+class _KeyLocation(click.Path):
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        if is_token_uri(value):
+            return _parse_uri(str(value))
+        return super().convert(value, param, ctx)
 
 
 class _OfficerFile(click.Path):
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         if is_token_uri(value):
-            self.fail(TOKENS_UNSUPPORTED, param, ctx)
+            # The URI is not shown, because it may contain a PIN.
+            self.fail("an officer's certificate must be a file; export it from the token", param, ctx)
         return super().convert(value, param, ctx)
 
 
 OFFICER_FILE = _OfficerFile(exists=True, dir_okay=False, path_type=Path)
-"""The type of an option that names an officer's key or certificate."""
+"""The type of an option that names an officer's certificate."""
+OFFICER_KEY = _KeyLocation(exists=True, dir_okay=False, path_type=Path)
+OFFICER_KEY_HELP = "The officer's private key: a PEM, DER, OpenSSH or PKCS #12 file, or a PKCS #11 URI."
 
 
 class PasswordFiles:
@@ -47,8 +61,8 @@ class PasswordFiles:
 
     def __init__(self, arguments: tuple[str, ...] = ()) -> None:
         self.arguments = arguments
-        self.files: dict[Path | None, Path] = {}
-        """The password file of each key file. The entry None is for all other keys."""
+        self.files: dict[KeyLocation | None, Path] = {}
+        """The password file of each key. The entry None is for all other key files."""
         self._cache: dict[Path, bytes] = {}
 
     def passphrases(self, key_file: Path) -> list[bytes]:
@@ -59,13 +73,35 @@ class PasswordFiles:
         file = self.files.get(key_file.resolve()) or self.files.get(None)
         if file is None:
             return []
+        line = self._first_line(file, f"{key_file} is encrypted")
+        return list(dict.fromkeys([line, self._cache[file].partition(b"\n")[0]]))
+
+    def pin(self, uri: TokenUri, *, only_key: bool) -> bytes | None:
+        """Return the token's PIN, or None if no file is certainly meant for this token.
+
+        Unlike a passphrase, a PIN has one reading, because every wrong one counts towards locking the token.
+        """
+        file = self.files.get(uri)
+        if file is None and only_key and len(self.files) == 1:
+            file = self.files.get(None)
+        if file is None:
+            return None
+        if not dict(uri.token).keys() & {"token", "serial"}:
+            fail(
+                "with --password-file, the URI must have token or serial, so no other token gets the PIN",
+                "",
+                USAGE,
+            )
+        return self._first_line(file, "the token needs a PIN")
+
+    def _first_line(self, file: Path, reason: str) -> bytes:
         if file not in self._cache:  # a pipe can be read only once
             self._cache[file] = read_undecoded_text(file, CERTIFICATE_PASSWORD_LENGTH_MAX)
         with errors_for_file(file):
             lines = saved_text.decode(self._cache[file]).encode().splitlines()
         if not lines or not lines[0]:
-            fail(f"{key_file} is encrypted, but the first line of {file} is empty")
-        return list(dict.fromkeys([lines[0], self._cache[file].partition(b"\n")[0]]))
+            fail(f"{reason}, but the first line of {file} is empty")
+        return lines[0]
 
 
 def _parse_password_files(
@@ -73,19 +109,23 @@ def _parse_password_files(
 ) -> PasswordFiles:
     passwords = PasswordFiles(arguments)
     for argument in arguments:
-        key_file = None
+        location: KeyLocation | None = None
         file = expand_home(argument)
         key, separator, rest = argument.partition("=")
         key = expand_home(key)
-        if separator and os.access(key, os.F_OK) and not os.access(file, os.F_OK):
-            key_file = Path(key).resolve()
+        if is_token_uri(argument):
+            key, _, rest = argument.rpartition("=")
+            location = _parse_uri(key)
             file = expand_home(rest)
-        if key_file in passwords.files:
+        elif separator and os.access(key, os.F_OK) and not os.access(file, os.F_OK):
+            location = Path(key).resolve()
+            file = expand_home(rest)
+        if location in passwords.files:
             raise click.BadParameter("a key must have only one password file; give KEY=FILE for each key")
         if file != "-" and not os.access(file, os.R_OK):
             # The value is not shown, because it may be the passphrase itself.
             raise click.BadParameter("the value must be FILE or KEY=FILE, and these files must exist")
-        passwords.files[key_file] = Path(file)
+        passwords.files[location] = Path(file)
     return passwords
 
 
@@ -95,23 +135,81 @@ password_file_option = click.option(
     multiple=True,
     metavar="[KEY=]FILE",
     callback=_parse_password_files,
-    help="File whose first line is the passphrase of an officer's key; by default you are prompted. "
-    "For several passphrases, repeat the option with each key's path as KEY.",
+    help="File whose first line is the passphrase or PIN of an officer's key; by default you are prompted. "
+    "For several keys, repeat the option with each key's path or URI as KEY.",
 )
+
+
+def find_key(
+    location: KeyLocation, passwords: PasswordFiles, *, only_key: bool = True
+) -> KeyFile | KeyOnToken:
+    """Find a key without asking for its secret. ``only_key`` is false if the command uses other keys too."""
+    if isinstance(location, TokenUri):
+        return KeyOnToken(location, passwords, only_key=only_key)
+    return KeyFile(location, passwords, "passphrase" if only_key else f"passphrase of {location}")
+
+
+class KeyOnToken:
+    """An officer's key on a PKCS #11 token. It stays logged in from :meth:`load` until the command ends."""
+
+    unencrypted = None
+
+    def __init__(self, uri: TokenUri, passwords: PasswordFiles, *, only_key: bool) -> None:
+        try:
+            from hsm_pool.cli.security_domain.token_keys import Token
+        except ModuleNotFoundError:
+            fail(
+                "a key on a PKCS #11 token needs the package python-pkcs11",
+                "install mhsm with its extra [pkcs11]; in a checkout, run scripts/setup pkcs11-library",
+            )
+        self._token = Token(uri)
+        self._passwords = passwords
+        self._only_key = only_key
+
+    def load(self) -> PrivateKey:
+        pin = Secret(self._read_pin()) if self._token.needs_pin else None
+        return click.get_current_context().with_resource(self._token.open_key(pin))
+
+    def _read_pin(self) -> bytes:
+        token = self._token
+        pin = self._passwords.pin(token.uri, only_key=self._only_key)
+        if token.is_final_try:
+            warning = f"one more wrong PIN locks {token.name}"
+            if pin:
+                fail(f"{warning}; the PIN was not sent", "omit --password-file, and type the PIN")
+            echo(f"warning: {warning}", err=True)
+        elif token.had_wrong_pin:
+            echo(f"warning: the last PIN that {token.name} received was wrong", err=True)
+        if pin:
+            return pin
+        if not has_terminal():
+            fail(
+                f"{token.name} needs a PIN, and there is no terminal to ask for it",
+                "run the command at a terminal, or add --password-file URI=FILE",
+                USAGE,
+            )
+        return _ask(f"PIN of {token.name}")
+
+
+def _ask(prompt: str) -> bytes:
+    return str(click.prompt(escape(prompt), hide_input=True, err=True)).encode()
 
 
 class _Encrypted(Exception):
     pass
 
 
-class OfficerKey:
+class KeyFile:
     """An officer's key file. It is read once, so it may be a pipe. Exits if the file holds no key.
 
     Attributes:
         unencrypted: The key, or None if it needs a passphrase.
     """
 
-    def __init__(self, path: Path, passwords: PasswordFiles | None = None) -> None:
+    def __init__(
+        self, path: Path, passwords: PasswordFiles | None = None, prompt: str = "passphrase"
+    ) -> None:
+        self._prompt = prompt
         self.path = path
         self._passwords = passwords or PasswordFiles()
         self._content = read_bounded(path, officers.FILE_BYTES_MAX)
@@ -123,11 +221,11 @@ class OfficerKey:
         with suppress(_Encrypted):
             self.unencrypted = self._parse(decline)
 
-    def load(self, prompt: str = "passphrase") -> rsa.RSAPrivateKey:
+    def load(self) -> rsa.RSAPrivateKey:
         """Return the key, decrypting it if necessary."""
         if self.unencrypted:
             return self.unencrypted
-        first, *others = self._passwords.passphrases(self.path) or [self._prompt(prompt)]
+        first, *others = self._passwords.passphrases(self.path) or [self._ask_passphrase()]
         try:
             return self._parse(lambda: first)
         except Failure:
@@ -136,14 +234,14 @@ class OfficerKey:
                     return self._parse(lambda: others[0])
             raise
 
-    def _prompt(self, prompt: str) -> bytes:
+    def _ask_passphrase(self) -> bytes:
         if not has_terminal():
             fail(
                 f"{self.path} is encrypted, and there is no terminal to ask for its passphrase",
                 "run the command at a terminal, or add --password-file FILE",
                 USAGE,
             )
-        return str(click.prompt(escape(prompt), hide_input=True, err=True)).encode()
+        return _ask(self._prompt)
 
     def _parse(self, ask: Callable[[], bytes]) -> rsa.RSAPrivateKey:
         with errors_for_file(self.path):

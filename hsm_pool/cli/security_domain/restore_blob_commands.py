@@ -35,8 +35,10 @@ from hsm_pool.cli.security_domain.ceremony_progress import (
 from hsm_pool.cli.security_domain.evidence_files import AnchorOptions, Anchors, anchor_options
 from hsm_pool.cli.security_domain.officer_keys import (
     OFFICER_FILE,
-    OfficerKey,
+    OFFICER_KEY,
+    KeyLocation,
     PasswordFiles,
+    find_key,
     password_file_option,
 )
 from security_domain import container
@@ -57,10 +59,10 @@ from security_domain.errors import SecurityDomainError, SubmissionRefused
 @click.option(
     "--officer",
     "officer_files",
-    type=(OFFICER_FILE, OFFICER_FILE),
+    type=(OFFICER_FILE, OFFICER_KEY),
     multiple=True,
     required=True,
-    help="Certificate and key of an officer; repeat for a quorum.",
+    help="Certificate and key (a file or PKCS #11 URI) of an officer; repeat for a quorum.",
 )
 @password_file_option
 @click.option("--output", type=NEW_FILE, required=True, help="The restore blob to create.")
@@ -69,7 +71,7 @@ from security_domain.errors import SecurityDomainError, SubmissionRefused
 def restore_blob(
     azure_file: Path,
     attempt_file: Path,
-    officer_files: tuple[tuple[Path, Path], ...],
+    officer_files: tuple[tuple[Path, KeyLocation], ...],
     passwords: PasswordFiles,
     output: Path,
     trust: AnchorOptions,
@@ -100,9 +102,9 @@ def restore_blob(
         require_share(azure_file, parsed, path, der).thumbprint: path
         for path, der in zip(paths, ders, strict=True)
     }
-    key_files = [OfficerKey(path, passwords) for _, path in officer_files]
+    found = [find_key(location, passwords, only_key=False) for _, location in officer_files]
     echo(*fingerprints, err=True)
-    keys = [key_file.load(f"passphrase of {key_file.path}") for key_file in key_files]
+    keys = [key.load() for key in found]
     try:
         blob = make_restore_blob(parsed, list(zip(keys, ders, strict=True)), exchange)
     except SubmissionRefused as error:

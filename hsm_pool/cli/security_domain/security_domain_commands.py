@@ -30,6 +30,7 @@ from hsm_pool.cli.security_domain.attempts import (
     write_attempt,
 )
 from hsm_pool.cli.security_domain.ceremony_progress import stage
+from hsm_pool.cli.security_domain.check_share_command import check_share
 from hsm_pool.cli.security_domain.submit_share_command import submit_share
 from hsm_pool.limits import PARTITIONS
 from mhsm.security_domain.v1 import security_domain_pb2
@@ -44,7 +45,7 @@ _NO_CEREMONY = "no ceremony is under way"  # ceremony plans, including users' co
     sections={
         "Activate a new pool": ["plan download submit-share status"],
         "Unlock or recover a pool": ["init-recovery restore-blob upload"],
-        "Maintain the security domain": ["verify rotate-shares new-generation rotate-kek"],
+        "Maintain the security domain": ["check-share verify rotate-shares new-generation rotate-kek"],
         "During any ceremony": ["fetch-file cancel"],
     },
 )
@@ -217,6 +218,7 @@ for _command in (
     begin_ceremony_commands.rotate_shares,
     begin_ceremony_commands.new_generation,
     submit_share,
+    check_share,
     restore_blob_commands.restore_blob,
     restore_blob_commands.upload,
 ):

@@ -9,7 +9,6 @@ from contextlib import suppress
 from pathlib import Path
 
 import click
-from cryptography.hazmat.primitives.asymmetric import rsa
 
 from hsm_pool.cli.common.exit_codes import QUORUM, Failure, fail
 from hsm_pool.cli.common.files import refuse_existing, write_new
@@ -34,8 +33,13 @@ from hsm_pool.cli.security_domain.attempts import (
 from hsm_pool.cli.security_domain.evidence_files import AnchorOptions, Anchors, anchor_options
 from hsm_pool.cli.security_domain.officer_keys import (
     OFFICER_FILE,
-    OfficerKey,
+    OFFICER_KEY,
+    OFFICER_KEY_HELP,
+    KeyFile,
+    KeyLocation,
+    KeyOnToken,
     PasswordFiles,
+    find_key,
     password_file_option,
 )
 from hsm_pool.errors import CeremonyState, PermissionDenied
@@ -47,6 +51,7 @@ from security_domain.azure.items import DOCUMENT_BYTES_MAX
 from security_domain.encoding import decode
 from security_domain.fingerprints import words, words_of_digest
 from security_domain.officers import Officer, parse_officer
+from security_domain.private_key import PrivateKey
 
 _NEW_FILE_PURPOSES = frozenset({submission.ACTIVATION, submission.NEW_GENERATION})
 """The ceremonies that create a new security-domain file.
@@ -71,8 +76,8 @@ _RIGHT_FILE = (
 @click.option(
     "--officer-key",
     "key_file",
-    type=OFFICER_FILE,
-    help="File with the officer's private key: PEM, DER, OpenSSH or PKCS #12.",
+    type=OFFICER_KEY,
+    help=OFFICER_KEY_HELP,
 )
 @password_file_option
 @click.option(
@@ -97,7 +102,7 @@ _RIGHT_FILE = (
 def submit_share(
     attempt_file: Path,
     domain_file: Path | None,
-    key_file: Path | None,
+    key_file: KeyLocation | None,
     passwords: PasswordFiles,
     certificate_file: Path | None,
     output: Path | None,
@@ -112,7 +117,7 @@ def submit_share(
     verified first. The evidence must prove that the key is held by a partition of the pool whose root
     certificates you trust (--platform-root and --owner-root, or those in --data-dir). Before anything is
     decrypted or sent, the ceremony's purpose and any new officers are shown, and at a terminal you confirm
-    them. Without --password-file, you are prompted for the passphrase of an encrypted key.
+    them. Without --password-file, you are prompted for an encrypted key's passphrase or a token's PIN.
 
     An officer on an offline machine writes the submission to a file with --output, and an administrator
     submits that file later with --submission.
@@ -181,7 +186,7 @@ def _require_in_progress(attempt: Attempt, common: CommonOptions) -> None:
 def _make_submission(
     attempt: Attempt,
     domain_file: Path,
-    key_file: Path,
+    key_file: KeyLocation,
     passwords: PasswordFiles,
     certificate_file: Path | None,
     confirm: Callable[[list[str]], None],
@@ -207,7 +212,7 @@ def _make_submission(
             QUORUM,
         )
         key = _confirmed_key(
-            OfficerKey(key_file, passwords), [officer], wrong_key, lambda: confirm(_purpose_lines(attempt))
+            find_key(key_file, passwords), [officer], wrong_key, lambda: confirm(_purpose_lines(attempt))
         )
         with errors_for_file(domain_file):
             return azure_submission.make_submission(parsed, key, certificate, *binding)
@@ -227,18 +232,17 @@ def _make_submission(
     )
     holders = [parse_officer(entry.certificate_der) for entry in domain.officers]
     lines = [f"security-domain file: {words(file)}", *_purpose_lines(attempt, file)]
-    key = _confirmed_key(OfficerKey(key_file, passwords), holders, wrong_key, lambda: confirm(lines))
+    key = _confirmed_key(find_key(key_file, passwords), holders, wrong_key, lambda: confirm(lines))
     with errors_for_file(domain_file):
         return submission.make_submission(file, key, *binding)
 
 
 def _confirmed_key(
-    key_file: OfficerKey, holders: list[Officer], wrong_key: Failure, confirm: Callable[[], None]
-) -> rsa.RSAPrivateKey:
-    """Return the key of one of ``holders``. A passphrase is requested only after the confirmation."""
+    key_file: KeyFile | KeyOnToken, holders: list[Officer], wrong_key: Failure, confirm: Callable[[], None]
+) -> PrivateKey:
+    """Return the key of one of ``holders``. A passphrase or PIN is requested only after the confirmation."""
     public_keys = [holder.public_key for holder in holders]
-    key = key_file.unencrypted
-    if key and key.public_key() not in public_keys:
+    if key_file.unencrypted and key_file.unencrypted.public_key() not in public_keys:
         raise wrong_key
     confirm()
     key = key_file.load()

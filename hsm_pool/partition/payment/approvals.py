@@ -9,15 +9,15 @@ from typing import Final
 
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes
-from cryptography.hazmat.primitives.asymmetric import padding, rsa
+from cryptography.hazmat.primitives.asymmetric import rsa
 
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.payment.crypto.ciphers import CipherKey
 from hsm_pool.partition.payment.crypto.keys import SIZES
 from mhsm.payment.v1 import payment_pb2
+from security_domain.private_key import PSS, PrivateKey, sign_pss
 
 LMK_ALGORITHM: Final = "A3"
-_PADDING: Final = padding.PSS(padding.MGF1(hashes.SHA256()), hashes.SHA256.digest_size)
 
 
 def component_algorithm(proposal: payment_pb2.Proposal) -> str:
@@ -42,7 +42,7 @@ def component_check_value(proposal: payment_pb2.Proposal, component: bytes) -> s
     return CipherKey(algorithm, component).check_value(16)
 
 
-def sign(key: rsa.RSAPrivateKey, ceremony: payment_pb2.Ceremony, component: bytes = b"") -> bytes:
+def sign(key: PrivateKey, ceremony: payment_pb2.Ceremony, component: bytes = b"") -> bytes:
     """Sign an officer's approval of a ceremony.
 
     The signature covers the ceremony's statement, which is the text that describes the proposed change, and
@@ -52,13 +52,13 @@ def sign(key: rsa.RSAPrivateKey, ceremony: payment_pb2.Ceremony, component: byte
         InvalidField: The key component is missing or unexpected, or has the wrong length.
     """
     message = _message(ceremony.statement, component_check_value(ceremony.proposal, component))
-    return key.sign(message, _PADDING, hashes.SHA256())
+    return sign_pss(key, message)
 
 
 def is_signed_by(key: rsa.RSAPublicKey, statement: str, check_value: str, signature: bytes) -> bool:
     """Return whether ``signature`` is an officer's approval, as :func:`sign` creates it."""
     try:
-        key.verify(signature, _message(statement, check_value), _PADDING, hashes.SHA256())
+        key.verify(signature, _message(statement, check_value), PSS, hashes.SHA256())
     except InvalidSignature:
         return False
     return True

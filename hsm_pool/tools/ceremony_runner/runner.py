@@ -41,9 +41,10 @@ INTERRUPTED = "interrupted"
 _KEY_COMMANDS: Final = {
     ("security-domain", "submit-share"),
     ("security-domain", "restore-blob"),
+    ("security-domain", "check-share"),
     ("payment", "approve"),
 }
-_NEEDS_NO_PASSWORD: Final = ("--submission", "--password-file")
+_TOKEN_URI: Final = "pkcs11:"  # noqa: S105
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,7 +115,9 @@ class Runner:
         interaction: Interaction,
         password_files: Sequence[str] = (),
     ) -> None:
-        self._password_options = [f"--password-file={value}" for value in password_files]
+        self._password_files = password_files
+        self._token_failed = False
+        """Whether a command that used a token has failed, perhaps because a file holds a wrong PIN."""
         self._plan = plan
         self._steps = steps
         self._console = console
@@ -233,17 +236,34 @@ class Runner:
             fields["reason"] = f"aborted in step {number} by {step.actor}"
         return bool(fields["answer"] == CONTINUE)
 
+    def _password_files_for(self, step: Step, *, uses_token: bool) -> Sequence[str]:
+        """A token gets only a file that names it. After a failure, the officer must type the PIN."""
+        options = {word.partition("=")[0] for word in step.command}
+        if step.command[1:3] not in _KEY_COMMANDS or "--submission" in options:
+            return []
+        if uses_token and self._token_failed:
+            if "--password-file" in options:
+                raise _StepFailed("a PIN file is not used again after a command with a token has failed")
+            return []
+        if "--password-file" in options:
+            return []
+        # A command gives a file without KEY= to a token only if there is no other file and no other key.
+        if uses_token and len(self._password_files) == 1 and "--officer-key" in options:
+            return [value for value in self._password_files if value.lower().startswith(_TOKEN_URI)]
+        return self._password_files
+
     def _act(self, step: Step, fields: dict[str, Any], output: Output) -> None:
         if step.command:
-            words = list(step.command)
-            if step.command[1:3] in _KEY_COMMANDS and not any(
-                word.startswith(_NEEDS_NO_PASSWORD) for word in words
-            ):
-                words += self._password_options
+            uses_token = any(_TOKEN_URI in word.lower() for word in step.command)
+            files = self._password_files_for(step, uses_token=uses_token)
+            words = [*step.command, *(f"--password-file={value}" for value in files)]
             try:
                 command.run(words, self._interaction.standard_input, self._console, output)
             except command.CommandTimeout as error:
                 raise _StepFailed(str(error)) from None
+            finally:
+                if uses_token and output.exit_code != 0:
+                    self._token_failed = True
             if output.exit_code != step.exit_code:
                 raise _StepFailed(f"exit code {output.exit_code} instead of {step.exit_code}")
             if step.expected_output not in bytes(output.text).decode(errors="replace"):

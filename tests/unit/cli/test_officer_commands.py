@@ -212,7 +212,7 @@ def test_an_officer_key_may_be_pkcs12(workspace: Workspace, options: str, passwo
         ("1.p12", "", "hunter2", "1.p12: the password does not open"),
         ("1.p12", "", "", "the first line of password is empty"),
         ("1.p12", "-nokeys", "passphrase", "must contain one private key, got 0"),
-        ("pkcs11:token=card?pin-value=hunter2", "", "", "tokens and smart cards are not supported"),
+        ("pkcs11:token=card?pin-value=hunter2", "", "", "must not contain pin-value"),
     ],
 )
 def test_an_unusable_key_is_explained_without_its_secret(
@@ -244,9 +244,12 @@ def test_restore_blob_takes_a_password_for_each_key_and_reads_pipes(workspace: W
 @pytest.mark.parametrize(
     ("command", "message"),
     [
-        ("payment approve --officer-key PKCS11:pin-value=hunter2", "are not supported"),
-        ("security-domain restore-blob --officer answers pkcs11:pin-value=hunter2", "are not supported"),
-        ("ceremony run recovery --dry-run --answers answers", "are not supported"),
+        ("payment approve --officer-key PKCS11:pin-value=hunter2", "must not contain pin-value"),
+        (
+            "security-domain restore-blob --officer answers pkcs11:pin-value=hunter2",
+            "must not contain pin-value",
+        ),
+        ("ceremony run recovery --dry-run --answers answers", "must not contain pin-value"),
         ("ceremony run recovery --password-file -", "must be a regular file"),
         ("payment approve --password-file hunter2", "must be FILE or KEY=FILE"),
         ("payment approve --password-file answers --password-file answers", "only one password file"),
