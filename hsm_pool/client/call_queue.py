@@ -43,6 +43,11 @@ IN_FLIGHT_MAX: Final = {
 """The limits for one vault. A target gets a quarter less, and all vaults together a quarter more. That still
 fits the admission queue of one partition, which may get all of a client's calls.
 """
+SLOW_CALLS_MAX: Final = 10
+"""The limit of a target until one of its calls ends within _FAST_SECONDS, and after one has taken longer.
+Slow calls also occupy the partitions' workers, even if they were sent over a stream.
+"""
+_FAST_SECONDS: Final = 0.5
 FAILING_CALLS_MAX: Final = 2
 """The limit of a target whose last round failed."""
 RETRYING_CALLS_MAX: Final = 12
@@ -94,7 +99,8 @@ class CallQueue:
         self.is_closed = False
         quarter = in_flight_max // 4
         self._limits = {
-            "target": in_flight_max - quarter,
+            "target": min(SLOW_CALLS_MAX, in_flight_max - quarter),
+            "fast target": in_flight_max - quarter,
             "retries": min(RETRYING_CALLS_MAX, in_flight_max - quarter),
             "vault": in_flight_max,
             "slots": in_flight_max + quarter,
@@ -150,7 +156,7 @@ class CallQueue:
             if ticket.started_at is not None and failure is not None:
                 self._record_outcome(ticket, failure)
                 if not failure:
-                    self._duration.add_sample(now - ticket.started_at)
+                    self._record_duration(ticket, now - ticket.started_at)
             self._release(ticket, ticket.path, now)
 
     def close(self) -> None:
@@ -173,6 +179,12 @@ class CallQueue:
     def _record_outcome(self, ticket: Ticket, failure: str) -> None:
         self._gates[ticket.target].failure = failure
         self._last_failure = failure
+
+    def _record_duration(self, ticket: Ticket, seconds: float) -> None:
+        self._duration.add_sample(seconds)
+        self._gates[ticket.target].limit = self._limits[
+            "fast target" if seconds < _FAST_SECONDS else "target"
+        ]
 
     def _advance(self, ticket: Ticket, keys: tuple[_GateKey, ...], now: float) -> bool:
         """Move a call through gates until one is full. Return whether it has got a slot."""

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import os
-import queue
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
 from concurrent import futures
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Self, TypeVar, Unpack
@@ -29,8 +29,6 @@ from mhsm.crypto.v1 import crypto_pb2
 __all__ = ["Pool"]
 
 T = TypeVar("T")
-_Events = queue.SimpleQueue[int | None]
-"""What ends a call's wait: the index of a partition whose RPC has completed, or None if the call is woken."""
 
 _reopening = threading.Lock()
 _inherited: list[object] = []
@@ -197,14 +195,12 @@ class Pool(Methods):
         self._check_process()
         now = real_clock.monotonic()
         deadline = now + total
-        events: _Events = queue.SimpleQueue()
-        hedged_call = HedgedCall(
-            self._balancer, call, deadline, partial(events.put, None), streamed=self._is_streamed(call)
-        )
+        events = _Events()
+        hedged_call = HedgedCall(self._balancer, call, deadline, events.put, streamed=self._is_streamed(call))
         try:
             hedged_call.start(now)
             if hedged_call.is_queued:
-                _next_event(events, total)
+                events.get(total)
             if self._tokens:
                 self._wait_for_token(deadline - real_clock.monotonic())
             return self._fail_over(call, hedged_call, events)
@@ -230,7 +226,7 @@ class Pool(Methods):
                             continue
                         result = self._attempt(call, index, step.seconds, streamed=hedged_call.streamed)
                     else:
-                        completed = _next_event(events, step)
+                        completed = events.get(step)
                         if completed is None:
                             continue
                         index = completed
@@ -377,8 +373,25 @@ class Pool(Methods):
         check.add_done_callback(end)
 
 
-def _next_event(events: _Events, seconds: float) -> int | None:
-    try:
-        return events.get(timeout=min(max(0.0, seconds), threading.TIMEOUT_MAX))
-    except queue.Empty:
-        return None
+class _Events:
+    """What ends a call's wait: the index of a partition whose RPC has completed, or None to wake the call.
+
+    queue.SimpleQueue cannot be used: in Python 3.11, get() blocks forever if its timeout expires just before
+    it starts to wait. Creating a queue.Queue for each call is too slow.
+    """
+
+    def __init__(self) -> None:
+        self._items: list[int | None] = []
+        self._signal = threading.Lock()
+        self._signal.acquire()
+
+    def put(self, index: int | None = None) -> None:
+        self._items.append(index)
+        with suppress(RuntimeError):  # already signalled
+            self._signal.release()
+
+    def get(self, seconds: float) -> int | None:
+        """Return the next event, or None after at most ``seconds``."""
+        if not self._items:
+            self._signal.acquire(timeout=min(max(0.0, seconds), threading.TIMEOUT_MAX))
+        return self._items.pop(0) if self._items else None

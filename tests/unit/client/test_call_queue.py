@@ -13,7 +13,7 @@ from hsm_pool.client import call_queue
 from hsm_pool.client.aio import AsyncPool
 from hsm_pool.client.call_queue import IN_FLIGHT_MAX, CallQueue, Ticket
 from hsm_pool.client.errors import NoResponse, PoolClosed
-from hsm_pool.client.pool import Pool
+from hsm_pool.client.pool import Pool, _Events
 from hsm_pool.client.retry import RetryCounts
 from hsm_pool.errors import Overloaded
 
@@ -66,6 +66,21 @@ def test_a_call_that_was_not_sent_names_the_overload_and_the_previous_failure():
     assert raised.value.definite
     assert raised.value.metadata == {"client_queue": "writes"}
     assert arrive(queue, [], 10.0).started_at == 10.0
+
+
+def test_a_fast_target_gets_more_calls_in_flight_than_a_slow_one():
+    for seconds, in_flight in ((0.1, 18), (1.0, 10)):
+        queue = CallQueue("operations", 24)
+        woken = []
+        for _ in range(50):
+            arrive(queue, woken)
+        queue.leave(woken.pop(), seconds, "")
+        assert len(woken) == in_flight
+
+
+@pytest.mark.timeout(60)
+def test_a_wait_ends_although_its_timeout_expires_before_it_starts():
+    assert all(_Events().get(nanoseconds * 1e-9) is None for nanoseconds in range(0, 2000, 2))
 
 
 def test_the_limits_fit_one_partition():

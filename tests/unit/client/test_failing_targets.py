@@ -138,6 +138,16 @@ def test_a_healthy_key_keeps_its_latency_and_its_failover(kind, failure, pattern
 
 
 @pytest.mark.parametrize("kind", CALLS)
+def test_two_slow_keys_leave_room_for_a_healthy_one(kind):
+    simulation = Simulation(lambda name, _: (LATENCY if name == HEALTHY else 1.5, None))
+    for number in range(200):
+        SimulatedCall(simulation, CALLS[kind](f"vaults/shop/keys/slow{number % 2}"))
+        simulation.after(number / 50, partial(SimulatedCall, simulation, CALLS[kind](HEALTHY)))
+    simulation.run()
+    assert max(call.seconds for call in simulation.calls if call.name == HEALTHY) < 2 * LATENCY
+
+
+@pytest.mark.parametrize("kind", CALLS)
 @pytest.mark.parametrize("names", [1, 30, 1000])
 @pytest.mark.parametrize("error", [errors.NotFresh, errors.Overloaded])
 def test_a_burst_completes_soon_after_an_outage(kind, names, error):
