@@ -313,7 +313,8 @@ def _token_issuer(value: str) -> layout.ExternalIssuer | Literal["development"] 
 
     path = Path(value)
     try:
-        own = layout.ExternalIssuer(**_read_issuer_description(path))
+        optional = ("keys", "keys_ca_file", "keys_refresh_seconds")
+        own = layout.ExternalIssuer(**_read_issuer_description(path, ("issuer", "audience"), optional))
         own.settings("127.0.0.1:1")  # validates the fields
     except ValueError as error:
         fail(f"{path} does not describe a token issuer: {error}", "mhsm up --help")
@@ -327,13 +328,19 @@ def _read_description(path: Path) -> Any:
         return read_value(path, _DESCRIPTION_BYTES_MAX)
 
 
-def _read_issuer_description(path: Path) -> dict[str, Any]:
+def _read_issuer_description(
+    path: Path, required: Collection[str], optional: Collection[str]
+) -> dict[str, Any]:
     """Read the JSON file that describes a token issuer or an attestation authority.
 
     The JSON file may refer to key files. In the result, their paths are made absolute, starting from the JSON
     file's directory. Exit if a key file is missing, because no partition could start without it.
     """
-    described = dict(_read_description(path))
+    from security_domain.encoding import field_mismatch
+
+    described: dict[str, Any] = _read_description(path)
+    if mismatch := field_mismatch(described, required, optional):
+        raise ValueError(mismatch)
     for name in ("keys", "keys_ca_file"):
         value = described.get(name)
         if isinstance(value, str) and value and "://" not in value:
@@ -364,9 +371,10 @@ def _authorities(files: tuple[Path, ...]) -> tuple[AttestationAuthority, ...]:
     authorities: list[AttestationAuthority] = []
     for path in files:
         try:
-            authorities.append(AttestationAuthority(**{"keys_ca_file": "", **_read_issuer_description(path)}))
-        except (OSError, ValueError, TypeError):
-            fail(f"{path} does not describe an attestation authority", "mhsm up --help")
+            described = _read_issuer_description(path, ("issuer", "keys"), ("keys_ca_file",))
+            authorities.append(AttestationAuthority(**{"keys_ca_file": "", **described}))
+        except (OSError, ValueError) as error:
+            fail(f"{path} does not describe an attestation authority: {error}", "mhsm up --help")
     if len({entry.issuer for entry in authorities}) < len(authorities):
         fail("two --attestation-authority files have the same issuer", "mhsm up --help")
     if len(authorities) >= ATTESTATION_AUTHORITIES_MAX:

@@ -9,8 +9,10 @@ import json
 import textwrap
 
 import pytest
+from click.testing import CliRunner
 from joserfc.jwk import ECKey, RSAKey
 
+from hsm_pool.cli.pool.machines_command import machines_group
 from hsm_pool.client import key_material
 from hsm_pool.cloud.graph import federation
 from hsm_pool.common import jwk
@@ -120,6 +122,15 @@ def test_unknown_and_missing_fields_are_told_apart(parse, valid, required):
         with pytest.raises(errors, match=f'missing field "{required}"') as raised:
             parse({name: value for name, value in valid.items() if name != required})
         assert "unknown" not in str(raised.value)
+
+
+@pytest.mark.parametrize("option", ["--token-issuer", "--attestation-authority"])
+def test_an_unknown_field_of_an_issuer_is_named(tmp_path, option):
+    file = tmp_path / "issuer.json"
+    file.write_text('{"issuer": "https://localhost/", "description": ""}')
+    addresses = [f"--address=127.0.0.{number}" for number in (1, 2, 3)]
+    arguments = ["create", *addresses, f"--output-dir={tmp_path}/hsm", f"{option}={file}"]
+    assert 'unknown field "description"' in CliRunner().invoke(machines_group, arguments).output
 
 
 def test_an_unknown_name_is_escaped_and_truncated():
