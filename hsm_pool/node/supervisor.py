@@ -69,6 +69,8 @@ from hsm_pool.node.supervision.shared_port import CHECK_SECONDS, SharedPort
 from hsm_pool.node.supervision.start_order import StartOrder
 from hsm_pool.node.supervision.users import NotSeparated, Users
 from hsm_pool.partition.crypto import secret_memory
+from hsm_pool.partition.sandbox.confinement import HeldFiles
+from hsm_pool.partition.sandbox.landlock import RESOLVER_FILES
 from hsm_pool.pkcs11 import pins
 
 fast_imports.finish_imports()
@@ -198,6 +200,7 @@ class Supervisor:
         self._controller: Child | None = None
         self._not_sandboxed = ""
         self._controller_process_id: int | None = None
+        self._controller_files = HeldFiles(())
         self._cloud_process: list[Child] = []
         if cloud_file.is_file():
             command = [sys.executable, "-m", "hsm_pool.identity.issuer", "--settings", str(cloud_file)]
@@ -355,6 +358,7 @@ class Supervisor:
                 return 1
             rotate_log_if_full(self._directory, "supervisor")
             self._maintain_policy_directory()
+            self._renew_controller_sandbox()
             changed = self._apply_region_controls() or changed
             if self._cloud:
                 self._cloud.reconcile()
@@ -398,6 +402,11 @@ class Supervisor:
                 _log.warning("the development firmware repository was not renewed", reason=failure)
                 self._next_renewal_at += _RENEWAL_RETRY_SECONDS
 
+    def _renew_controller_sandbox(self) -> None:
+        """Restart the controller if its sandbox has an outdated hosts file. It resumes its work."""
+        if self._controller and self._controller.process and self._controller_files.replaced():
+            self._controller.process.terminate()
+
     def _update_inventory(self) -> None:
         if time.monotonic() >= self._next_inventory_at:
             self._next_inventory_at = time.monotonic() + _INVENTORY_SECONDS
@@ -423,6 +432,8 @@ class Supervisor:
             child.skip_start()
             return
         self._prepare(child)
+        if child is self._controller and len(self._indexes) == 1:  # it may look up the other machines' names
+            self._controller_files = HeldFiles(RESOLVER_FILES)
         child.start()
         self._follow(child)
 

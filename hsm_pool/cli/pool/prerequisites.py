@@ -1,4 +1,4 @@
-"""Checks the programs that a pool needs before any of its processes starts.
+"""Checks the programs and routes that a pool needs before any of its processes starts.
 
 A program that is found missing only later appears as a process that keeps exiting.
 """
@@ -9,6 +9,7 @@ from pathlib import Path
 
 from hsm_pool.cli.common import programs
 from hsm_pool.cli.common.exit_codes import fail
+from hsm_pool.cli.common.terminal import echo
 from hsm_pool.client import node_settings
 from hsm_pool.client.command_failures import ETCD_UNUSABLE
 from hsm_pool.common import settings
@@ -26,7 +27,7 @@ def check_temporary_pool(*other_programs: str) -> None:
 
 
 def check_stored_pool(directory: Path) -> None:
-    """Exit if a program that the settings in a pool's data directory call for is not installed."""
+    """Exit if a program that a pool's settings call for is not installed, and warn about wrong routes."""
     for file in directory.glob(f"nodes/*/{node_settings.AGENT_FILE}"):
         try:
             member = settings.load(settings.NodeSettings, file).store_member
@@ -35,5 +36,10 @@ def check_stored_pool(directory: Path) -> None:
         if member and not Path(etcd_binary.configured_or_fallback(member.binary)).is_file():
             message = f"etcd was not found, and the pool's {member.binary} no longer exists"
             fail(message, "mhsm setup", reason=ETCD_UNUSABLE)
+        if member and not member.peer_url.startswith("https://127."):
+            from hsm_pool.node.etcd.source_addresses import describe_wrong_routes
+
+            for route in describe_wrong_routes(member):
+                echo(f"warning: {route}", err=True)
     if any(directory.glob("nodes/*/firmware/*")):
         programs.require("env")  # starts a partition from a firmware image

@@ -21,9 +21,10 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
+from urllib.parse import urlsplit
 
 from hsm_pool.common import cloud_identity, host_names, metrics_address, rest_formats
-from hsm_pool.common.settings import Identity, NodeSettings, PartitionSettings
+from hsm_pool.common.settings import Identity, NodeSettings, PartitionSettings, is_address
 from hsm_pool.common.topology import links_to_other_machines
 from hsm_pool.partition.firmware import locations
 from hsm_pool.partition.sandbox import landlock
@@ -152,10 +153,15 @@ def confine_agent(settings: NodeSettings, partition: PartitionSettings) -> HeldF
     )
     node = Path(settings.data_directory)
     member_urls = [member.client_url, member.peer_url] if member else []
+    # Skip paths in the node's directory: the agent cannot open all of them to create rules.
+    readable = [path for path in _read_by_partition(partition) if not path.is_relative_to(node)]
+    if _looks_up_names(partition):
+        # The children must be able to read a replaced hosts file. Renewing the rules instead would restart
+        # every partition when DHCP replaces resolv.conf, which can lock an attended pool.
+        readable += landlock.resolver_directories()
     return _confine(
         own_directory=node,
-        # Skip paths in the node's directory: the agent cannot open all of them to create rules.
-        readable=[path for path in _read_by_partition(partition) if not path.is_relative_to(node)],
+        readable=readable,
         executable=[Path(found) for name in HELPER_PROGRAMS if (found := shutil.which(name))]
         + ([Path(member.binary)] if member else []),
         writable=[node],
@@ -276,6 +282,17 @@ def _partition_connects_to(settings: PartitionSettings) -> list[int]:
     if settings.external_key_manager:
         ports.append(host_names.endpoint(settings.external_key_manager).port)
     return ports
+
+
+def _looks_up_names(settings: PartitionSettings) -> bool:
+    endpoints = [
+        *settings.store.endpoints,
+        *(issuer.keys for issuer in settings.issuers if "://" in issuer.keys),
+    ]
+    endpoints += [settings.traces.endpoint] if settings.traces else []
+    endpoints += [settings.external_key_manager] if settings.external_key_manager else []
+    hosts = [urlsplit(each if "://" in each else f"//{each}").hostname or "" for each in endpoints]
+    return not all(map(is_address, hosts))
 
 
 def _package_parents() -> Iterator[Path]:

@@ -41,6 +41,7 @@ _FILE_RIGHTS_NEWEST: Final = (1 << 16) - 1
 _BIND_TCP, _CONNECT_TCP = 1 << 0, 1 << 1
 _ABSTRACT_SOCKETS, _SIGNALS = 1 << 0, 1 << 1
 
+RESOLVER_FILES: Final = (Path("/etc/hosts"), Path("/etc/resolv.conf"))
 _CONFIGURATION: Final = (
     "hosts",
     "ld.so.cache",
@@ -91,8 +92,15 @@ def system_configuration() -> list[Path]:
     still protect the secrets. Root, or a process that can switch users, could bypass those permissions, so it
     is allowed only the specific files as they exist now.
     """
-    etc = Path("/etc")
-    return [etc / name for name in _CONFIGURATION] if _may_read_secrets() else [etc]
+    if _may_read_secrets():
+        return [Path("/etc", name) for name in _CONFIGURATION]
+    return resolver_directories()
+
+
+def resolver_directories() -> list[Path]:
+    """Return /etc, and the directories in /run to which systemd-resolved and similar programs link."""
+    linked = [Path(os.path.realpath(file)).parent for file in RESOLVER_FILES]
+    return [Path("/etc"), *(directory for directory in linked if Path("/run") in directory.parents)]
 
 
 def _may_read_secrets() -> bool:

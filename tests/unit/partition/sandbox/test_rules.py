@@ -108,7 +108,7 @@ def test_only_an_ordinary_user_is_given_the_whole_configuration(who: str) -> Non
     )
     given = completed.stdout.split()
     if who == "ordinary":
-        assert given == ["/etc"]
+        assert [path for path in given if not path.startswith("/run/")] == ["/etc"]
     else:
         assert "/etc/resolv.conf" in given
         assert "/etc" not in given

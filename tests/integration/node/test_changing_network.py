@@ -1,0 +1,73 @@
+"""A pool with DNS names starts on secondary addresses, and follows a replaced hosts file to other ones."""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+import shutil
+from contextlib import ExitStack
+
+import pytest
+
+from hsm_pool.tools.chaos.hosts import Hosts, NoHosts
+from tests.integration.node.test_any_machine import Site
+from tests.support.loopback_machines import ALL
+from tests.support.running_pool import until
+from tests.upgrade.stored_pool import ACTIVATION
+
+pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full]
+
+
+class SiteWithOwnConfiguration(Site):
+    def _mount_hosts_file(self, host):
+        self.run("mount --bind etc /etc", host)
+
+    def replace_hosts_file(self, addresses):
+        new = self.home / "etc/hosts.new"
+        new.write_text("127.0.0.1 localhost\n" + "".join(f"{addresses[i]} h{i}.example\n" for i in ALL))
+        new.replace(self.home / "etc/hosts")
+
+    def await_full_redundancy(self):
+        def is_reached():
+            status = json.loads(self.run("mhsm status --json", codes=None).stdout)
+            return status["failure_tolerance"] == 1 and not status["problems"]
+
+        until(is_reached, 120, lambda: str(self.run("mhsm status", codes=None)))
+
+
+@pytest.fixture
+def site(tmp_path):
+    shutil.copytree("/etc", tmp_path / "etc", symlinks=True)
+    with ExitStack() as stack:
+        try:
+            hosts = stack.enter_context(Hosts())
+        except NoHosts as missing:
+            pytest.skip(str(missing))
+        yield SiteWithOwnConfiguration(hosts, tmp_path)
+
+
+@pytest.mark.timeout(600)
+def test_the_printed_routes_work_and_every_process_reads_a_replaced_hosts_file(site):
+    secondary = [f"10.77.0.{200 + host}" for host in ALL]
+    site.replace_hosts_file(secondary)
+    site.run("mhsm machines create --output-dir hsm " + " ".join(f"--address h{i}.example" for i in ALL))
+    for host in ALL:
+        site.run(f"ip address add {secondary[host]}/24 dev eth0", host)
+        started = site.run(f"mhsm up --data-dir hsm/machine-{host} --start-timeout 10", host, codes=None)
+        remedies = re.findall(r"run as root: (.*)", started.stderr)
+        assert len(remedies) == 2, started.stderr
+        site.run(f"sh -c {shlex.quote(' && '.join(remedies))}", host)
+    site.await_state("PROVISIONED")
+    for line in ("mhsm officers create --output-dir officers", *ACTIVATION):
+        site.run(line)
+    site.await_full_redundancy()
+
+    site.replace_hosts_file(site.hosts.addresses)
+    for host in ALL:
+        site.run(f"ip address delete {secondary[host]}/24 dev eth0", host)
+    site.run("mhsm kill 1 --data-dir hsm/machine-1", 1)
+    site.await_state()
+    with site.drained(2):  # the controller's sandbox has the new file too
+        site.retry("mhsm key create signer --type EC --curve P-256")
+    site.await_full_redundancy()
