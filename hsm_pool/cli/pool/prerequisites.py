@@ -37,7 +37,7 @@ def check_stored_pool(directory: Path) -> None:
             message = f"etcd was not found, and the pool's {member.binary} no longer exists"
             fail(message, "mhsm setup", reason=ETCD_UNUSABLE)
         if member and not member.peer_url.startswith("https://127."):
-            from hsm_pool.node.etcd.source_addresses import describe_wrong_routes
+            from hsm_pool.node.provisioning.source_addresses import describe_wrong_routes
 
             for route in describe_wrong_routes(member):
                 echo(f"warning: {route}", err=True)
