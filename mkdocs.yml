@@ -51,6 +51,7 @@ nav:
       - getting-started/deploy-a-template.md
       - getting-started/first-ceremony.md
       - getting-started/patch-a-pool.md
+      - getting-started/offline-officers.md
   - Guides:
       - Azure programs:
           - guides/azure/run.md
@@ -104,6 +105,7 @@ nav:
           - guides/operating/container.md
           - guides/operating/console.md
           - guides/operating/ceremonies.md
+          - guides/operating/officer-tokens.md
           - guides/operating/recovery.md
           - guides/operating/azure.md
           - guides/operating/backup.md

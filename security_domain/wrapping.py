@@ -113,7 +113,7 @@ def unwrap_by_officer(private_key: PrivateKey, thumbprint: str, token: str) -> b
         raise InvalidShare(f"a wrapped share must be at most {JWE_CHARACTERS_MAX} characters")
     try:
         decrypted = decrypt_jwe(private_key, token, "A256GCM")
-    except (JoseError, ValueError):
+    except (JoseError, ValueError, TypeError):  # TypeError: the header has the wrong JSON types
         raise InvalidShare("the wrapped share cannot be decrypted with this key") from None
     if decrypted.headers() != _jwe_header(thumbprint) or decrypted.plaintext is None:
         raise InvalidShare("the wrapped share belongs to another officer")

@@ -37,7 +37,7 @@ RELEASED_EXTRAS = {
     "testing": "azure-identity",
     "vectors": "psec",
 }
-"""The extras of version 1.2, each with one of its packages."""
+"""The published extras, each with one of its packages."""
 
 
 def imports():

@@ -99,7 +99,7 @@ def check_share(
             QUORUM,
         )
     sign_pss(key, b"mhsm-sd/check-share/v1")  # a submission is signed, which a token may not permit
-    name = officer_names(file).get(share.officer, "")
+    name = "" if is_azure else officer_names(file)[share.officer]
     report(
         {"valid": True, **asdict(share), "security_domain_words": words(file)},
         as_json=as_json,

@@ -107,6 +107,11 @@ def test_first_ceremony(from_git, tmp_path):
     follow(page("first-ceremony"), from_git, tmp_path)
 
 
+@pytest.mark.needs("tokens")
+def test_offline_officers(from_wheel, tmp_path):
+    follow(page("offline-officers"), from_wheel, tmp_path)
+
+
 def test_patch_a_pool(from_wheel, tmp_path):
     follow(page("patch-a-pool"), from_wheel, tmp_path)
 
