@@ -18,6 +18,14 @@ MHSM = f"{shlex.quote(sys.executable)} -m hsm_pool.cli"
 SOFTHSM = "/usr/lib/softhsm/libsofthsm2.so"
 _LIBRARIES = f"/usr/lib/{sysconfig.get_config_var('MULTIARCH')}"
 _PROGRAMS = ("softhsm2-util", "certutil", "p11tool", "bwrap", "strace")
+_CHECK_KEY = """
+import sys
+from pkcs11 import Attribute, ObjectClass, lib
+
+with lib(sys.argv[1]).get_token(token_label=sys.argv[2]).open(user_pin=input()) as session:
+    key = session.get_key(ObjectClass.PRIVATE_KEY)
+    assert key[Attribute.SENSITIVE] and not key[Attribute.EXTRACTABLE]
+"""
 NEEDS_TOKENS = [
     pytest.mark.full,
     pytest.mark.needs("tokens"),
@@ -47,8 +55,7 @@ class OfficerMachine:
             self._create_softhsm(directory.name)
         else:
             self._create_nss(directory.name)
-        listed = self._prepare(f"p11tool --login --list-privkeys pkcs11:token={directory.name}")
-        assert "CKA_NEVER_EXTRACTABLE" in listed, listed
+        self.run(shlex.join([sys.executable, "-c", _CHECK_KEY, module, directory.name]))
 
     def _create_softhsm(self, name: str) -> None:
         (self.directory / "modules/softhsm.module").write_text(f"module: {SOFTHSM}\n")
