@@ -6,43 +6,14 @@ import json
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner, Result
 
-from hsm_pool.cli.main import mhsm
-from security_domain import container
-from security_domain.azure import document, tokens
+from security_domain.azure import tokens
 from security_domain.encoding import encode
 from security_domain.fingerprints import words
 from security_domain.officers import parse_officer
-from tests.unit.cli import test_officer_commands
-
-workspace = test_officer_commands.workspace
+from tests.unit.cli.officer_workspace import check, damaged_shares, first_share, with_first_share
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("workspace")]
-
-
-def check(file: str, key: str, *options: str, stdin: str = "") -> Result:
-    command = ["security-domain", "check-share", "--security-domain", file, "--officer-key", key, *options]
-    return CliRunner().invoke(mhsm, command, stdin)
-
-
-def first_share(file: str) -> str:
-    content = Path(file).read_bytes()
-    if document.is_document(content):
-        return document.parse(content).shares[0].token
-    return container.parse(content).officers[0].share_jwe
-
-
-def damaged_shares(file: str) -> list[str]:
-    """Return the first share with one character changed in its key, IV, ciphertext or tag."""
-    share = first_share(file)
-    positions = [index + 5 for index, character in enumerate(share) if character == "."]
-    return [share[:at] + ("B" if share[at] == "A" else "A") + share[at + 1 :] for at in positions]
-
-
-def with_first_share(file: str, share: str) -> str:
-    Path("changed").write_text(Path(file).read_text().replace(first_share(file), share))
-    return "changed"
 
 
 @pytest.mark.parametrize(

@@ -16,10 +16,7 @@ from hsm_pool.cli.security_domain import officer_keys
 from security_domain import domain
 from security_domain.officers import certificate_der
 from tests.support.software_tokens import NEEDS_TOKENS, SOFTHSM, OfficerMachine
-from tests.unit.cli import test_officer_commands
-from tests.unit.cli.test_check_share import check, damaged_shares, with_first_share
-
-workspace = test_officer_commands.workspace
+from tests.unit.cli.officer_workspace import check, damaged_shares, with_first_share
 
 pytestmark = [*NEEDS_TOKENS, pytest.mark.slow]
 
