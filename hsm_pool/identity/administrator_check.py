@@ -21,6 +21,8 @@ from hsm_pool.common.administrator_role import PATH, RoleState
 
 _WAIT_SECONDS: Final = 5.0
 """Long enough for an etcd election."""
+_ATTEMPTS_MIN: Final = 2
+"""The first attempt can use up the wait on silent partitions, and only wakes an idle one."""
 _PROBE_SECONDS: Final = 1.5
 _FIRST_RETRY_SECONDS: Final = 0.01
 _RETRY_SECONDS_MAX: Final = 0.25
@@ -60,7 +62,9 @@ class AdministratorCheck:
     def __call__(self) -> RoleState:
         deadline = time.monotonic() + _WAIT_SECONDS
         delay = _FIRST_RETRY_SECONDS
-        while time.monotonic() < deadline:
+        attempts = 0
+        while attempts < _ATTEMPTS_MIN or time.monotonic() < deadline:
+            attempts += 1
             endpoints = self._endpoints()
             state = combine(map(self._probe, endpoints), len(endpoints))
             if state is not RoleState.UNKNOWN:
