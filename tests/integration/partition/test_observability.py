@@ -28,6 +28,9 @@ pytestmark = [pytest.mark.pool, pytest.mark.slow]
 
 KEY = "canary-of-a-key"
 LABELS = {
+    "member",
+    "plane",
+    "role",
     "rpc_method",
     "rpc_response_status_code",
     "rpc_system_name",
