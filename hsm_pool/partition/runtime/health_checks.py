@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Generic, TypeVar
@@ -13,6 +12,7 @@ from typing import Final, Generic, TypeVar
 from hsm_pool.common import probes
 from hsm_pool.common.member_health import MemberHealth
 from hsm_pool.common.settings import PartitionSettings
+from hsm_pool.common.threads import WorkerPool
 from hsm_pool.common.topology import Link, by_node, links_to_other_machines
 from hsm_pool.partition.deadline import boot_time
 from hsm_pool.partition.store.etcd_client import EtcdClient
@@ -69,7 +69,8 @@ class HealthChecks:
         self._controller_polled_at = boot_time()
 
     def report(self) -> HealthReport:
-        with ThreadPoolExecutor(1) as executor:  # both checks wait for a machine that is off
+        # Both checks wait for a machine that is off.
+        with WorkerPool(1, "peer-call", reserved=0) as executor:
             failed_links = executor.submit(self._failed_links.get)
             members = zip(
                 by_node(self._settings, self._settings.store.endpoints), self.store_members(), strict=True
