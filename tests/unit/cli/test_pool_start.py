@@ -52,6 +52,12 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return directory
 
 
+@pytest.fixture(autouse=True)
+def without_compilation(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Stale bytecode would be compiled through the Popen that these tests replace."""
+    monkeypatch.setattr(pool_start.bytecode, "ensure_compiled", lambda _: None)
+
+
 @pytest.fixture
 def started(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
     """Record the supervisors that are started; each exits immediately."""
