@@ -19,6 +19,7 @@ from hsm_pool.cli.pool.partition_status import (
 from hsm_pool.cli.security_domain.ceremony_progress import purpose
 from hsm_pool.client.connection import Connection
 from hsm_pool.common.fault_cause import FaultCause
+from hsm_pool.common.probes import ConnectionFault
 from hsm_pool.errors import Cause
 from mhsm.security_domain.v1 import security_domain_pb2
 
@@ -51,6 +52,20 @@ def exit_code(rows: list[PartitionStatus]) -> int:
     if "SERVING" not in states and states & {"PROVISIONED", "LOCKED"}:
         return LOCKED
     return UNREACHABLE
+
+
+def may_serve_other_clients(rows: list[PartitionStatus]) -> bool:
+    """Return whether no partition responds, and a wrong name or certificate may be the only cause."""
+    setup_faults = {
+        ConnectionFault.LOOKUP_FAILED,
+        ConnectionFault.NO_IPV4_ADDRESS,
+        ConnectionFault.WRONG_NAME,
+        ConnectionFault.UNTRUSTED,
+        ConnectionFault.TLS_FAILED,
+    }
+    if any(row.responds for row in rows):
+        return False
+    return any(row.cause == fault.name for row in rows for fault in setup_faults)
 
 
 def partition_lines(row: PartitionStatus) -> Iterator[str]:

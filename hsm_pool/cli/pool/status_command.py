@@ -174,6 +174,9 @@ def _report_outage(connection: Connection, rows: list[PartitionStatus], steps: l
     found = outage.find(rows, Path(connection.data_directory))
     if found is None:
         return [*steps, start_failures.RECOVER] if lost else steps
+    if not found.permanent and diagnosis.may_serve_other_clients(rows):
+        echo("no partition can be reached from here")
+        return ["check the names, addresses and data directory\nmhsm help trouble"]
     echo(found.message)
     if newest_data.next_steps(rows):
         return steps

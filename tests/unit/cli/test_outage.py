@@ -10,6 +10,7 @@ import pytest
 from click.testing import CliRunner
 
 from hsm_pool.cli.pool import outage, status_command
+from hsm_pool.cli.pool.partition_status import PartitionStatus
 from hsm_pool.cli.pool.start_readiness import Readiness
 from hsm_pool.cli.pool.status_cause import cause_of
 from hsm_pool.client import calls
@@ -124,6 +125,15 @@ def test_a_dead_etcd_member_lowers_the_tolerance_but_not_the_exit_code(status, m
     assert result.exit_code == 0
     assert "failure tolerance: 0 (the pool can stop if node 0 or 2 fails)" in result.output
     assert "etcd members: 0 healthy, 1 unreachable, 2 healthy" in result.output
+
+
+@pytest.mark.parametrize(("cause", "suggests_recovery"), [("WRONG_NAME", False), ("REFUSED", True)])
+def test_a_wrong_name_is_no_reason_for_a_recovery(status, monkeypatch, cause, suggests_recovery):
+    rows = [PartitionStatus(index, cause=cause) for index in range(3)]
+    monkeypatch.setattr(status_command, "read_status_rows", lambda *_: rows)
+    result = status([])
+    assert result.exit_code == 5
+    assert ("mhsm help recovery" in result.output) is suggests_recovery
 
 
 def test_a_remedy_for_two_problems_is_printed_once(status):
