@@ -21,6 +21,7 @@ RARE = (
     *(f"{verb} {purpose}" for verb in ("begin", "complete") for purpose in PURPOSES),
     *(f"{fault}-after-commit" for fault in ("kill", "pause", "isolate")),
     *("cancel new-generation", "azure-poll", "rotate-kek", "back-up-key", "commit-restore", "cancel-restore"),
+    *("complete with --expires-in", "complete with --all-new-officers"),
     *("extend", "plan heal", "plan halt", "roll-back", "patch-canary misreading", "patch-all miswriting"),
 )
 

@@ -30,7 +30,7 @@ def _public_key(private_key: bytes) -> bytes:
 
 
 def check_keyrings(pool: Pool, known: dict[tuple[str, int], bytes]) -> None:
-    """Each epoch has one key for ever, and whoever holds an activated epoch has its domain's backup key."""
+    """Each epoch has one key forever, and a partition with an activated epoch has its backup key."""
     for where, keys in _keyrings(pool):
         for epoch, key in keys.key_encryption_keys.items():
             assert known.setdefault((pool.name, epoch), key) == key, (

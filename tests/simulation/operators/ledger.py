@@ -105,7 +105,7 @@ class Ledger:
             assert not all(map(self._is_purged, origins)), f"a removed version exists: {name}/{version}"
             disables = [change for change in self._find(name, "disable") if change.version == version]
             enables = [change for change in self._find(name, "enable") if change.version == version]
-            # Whoever updated a version has seen its creation, unless an uncertain restore created it again.
+            # An update follows the version's creation, unless an uncertain restore created it again.
             if len(origins) > 1 or not any(change.is_certain for change in disables):
                 enables += origins
             state = "enabled" if is_enabled else "disabled"

@@ -8,7 +8,8 @@ from typing import Any
 
 from cryptography.hazmat.primitives.asymmetric import rsa
 
-from hsm_pool.client import calls
+from hsm_pool import limits
+from hsm_pool.client import calls, ceremony_options
 from hsm_pool.common.rpc_errors import from_rpc
 from hsm_pool.errors import MHSMError
 from hsm_pool.partition.ceremony.ceremony_attempts import Purpose
@@ -17,21 +18,34 @@ from tests.simulation.operators import network
 from tests.simulation.operators.history import Step
 from tests.simulation.operators.node import Node
 from tests.simulation.operators.world import World
+from tests.simulation.stand_ins import wall_time
 
 _KEYS = [rsa.generate_private_key(65537, 2048) for _ in range(5)]
 _OFFICERS = {officers.certificate_der(officers.self_signed_certificate("officer", key)): key for key in _KEYS}
 _QUORUM = 2
+_ALL = "+all"
+_ROUNDING_SECONDS = 0.002
 _SHARES = {"activation": 3, "recovery": 2, "verification": 2, "share-rotation": 4, "new-generation": 3}
 
 
 def procedure(draw: Random, region: str, purpose: str = "") -> list[Step]:
     at = partial(Step, region=region, partition=draw.randrange(3))
-    purpose = purpose or draw.choice(["verification", "share-rotation", "kek", *["new-generation"] * 3])
+    purpose = purpose or draw.choice(
+        ["verification", "kek", *["share-rotation"] * 2, *["new-generation"] * 3]
+    )
     if purpose == "kek":
         return [at("rotate-kek")]
     if purpose == "azure":
         return [at("azure-download"), at("azure-poll")]
-    steps = [at("begin", argument=purpose), *[at("submit")] * _SHARES[purpose]]
+    shares = _SHARES[purpose]
+    lifetime = draw.choice(["", "", "", "7d", "7d", "2s"])
+    argument = f"{purpose}:{lifetime}".rstrip(":")
+    if purpose == "share-rotation" and draw.random() < 0.5:
+        argument += _ALL
+        shares += 1
+    steps = [at("begin", argument=argument), *[at("submit")] * shares]
+    if lifetime == "2s":
+        steps.insert(draw.randrange(1, len(steps)), at("wait", argument=draw.choice("13")))
     if draw.random() < 0.15:
         steps.insert(draw.randrange(1, len(steps)), at("cancel"))
     return steps
@@ -45,17 +59,39 @@ def _purpose(ceremony: Any) -> str:
     return Purpose(ceremony.purpose).name.lower().replace("_", "-")
 
 
-def begin(world: World, node: Node, purpose: str, file: bytes = b"") -> str:
+def _deadline(ceremony: Any) -> float:
+    return ceremony.expires.ToMilliseconds() / 1000
+
+
+def _count_options(world: World, verb: str, ceremony: Any) -> None:
+    if ceremony.lifetime_seconds != limits.CEREMONY_SECONDS:
+        world.counts[f"ok: {verb} with --expires-in"] += 1
+    if ceremony.all_new_officers:
+        world.counts[f"ok: {verb} with --all-new-officers"] += 1
+
+
+def begin(world: World, node: Node, argument: str, file: bytes = b"") -> str:
+    """``argument`` is the purpose and any options, such as ``share-rotation:7d+all``."""
+    everyone = argument.endswith(_ALL)
+    purpose, _, lifetime = argument.removesuffix(_ALL).partition(":")
+    seconds = ceremony_options.lifetime_seconds(lifetime or None)
     call = {
-        "activation": calls.download_security_domain(_new_officers(node), _QUORUM),
-        "recovery": calls.init_recovery(file),
-        "verification": calls.verify_security_domain(),
-        "share-rotation": calls.rotate_shares(_new_officers(node), _QUORUM),
-        "new-generation": calls.new_generation(_new_officers(node), _QUORUM),
+        "activation": calls.download_security_domain(_new_officers(node), _QUORUM, None, seconds),
+        "recovery": calls.init_recovery(file, seconds),
+        "verification": calls.verify_security_domain(seconds),
+        "share-rotation": calls.rotate_shares(
+            _new_officers(node), _QUORUM, seconds, all_new_officers=everyone
+        ),
+        "new-generation": calls.new_generation(_new_officers(node), _QUORUM, seconds),
     }[purpose]
+    sent_at = wall_time()
     ceremony = node.call(call)
     if ceremony.complete:
         return "download again"
+    started_at = _deadline(ceremony) - (seconds or limits.CEREMONY_SECONDS)
+    assert sent_at - _ROUNDING_SECONDS <= started_at <= wall_time(), "an attempt has another lifetime"
+    assert ceremony.all_new_officers == everyone, "an attempt waits for other officers"
+    _count_options(world, "begin", ceremony)
     world.procedures["ceremony", node] = ceremony
     return f"begin {purpose}"
 
@@ -77,6 +113,9 @@ def submit(world: World, node: Node, _: str = "") -> str:
         detail,
     )
     del world.procedures["ceremony", node]
+    is_late = wall_time() > _deadline(ceremony) + _ROUNDING_SECONDS
+    if is_late:
+        world.counts["checked: late share rejected"] += 1
     try:
         ceremony = node.call(calls.submit_share(ceremony.attempt_id, share))
     except MHSMError as error:
@@ -85,9 +124,13 @@ def submit(world: World, node: Node, _: str = "") -> str:
         else:
             world.undecided_files.append(file)
         raise
+    assert not is_late, "an expired attempt accepted a share"
     if not ceremony.complete:
         world.procedures["ceremony", node] = ceremony
         return "submit"
+    if ceremony.all_new_officers:
+        assert set(ceremony.accepted_officers) == set(ceremony.new_officers), "a new officer was not tested"
+    _count_options(world, "complete", ceremony)
     if ceremony.new_file:
         world.acknowledged_files.append(file)
     return f"complete {_purpose(ceremony)}"
