@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import re
 import tempfile
+import time
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -16,12 +17,14 @@ from cryptography.hazmat.primitives import serialization
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.input_files import errors_for_file, read_bounded
 from hsm_pool.cli.common.options import EXISTING_FILE, collect, combine
+from hsm_pool.cli.common.terminal import echo
 from hsm_pool.client import data_directory
 from hsm_pool.client.connection import NoConnection, load_connection
 from hsm_pool.errors import EvidenceRefused
 from hsm_pool.partition.attestation import admission_policy as admission
 from hsm_pool.partition.attestation.claims import Claims
 from hsm_pool.partition.attestation.verifier import Expected, TrustAnchors, Verifier, claimed_pool_id
+from hsm_pool.partition.firmware.expiry import expiry_times
 from hsm_pool.partition.firmware.slots import Slots
 from mhsm.evidence.v1 import evidence_pb2
 from security_domain import certificates
@@ -228,18 +231,30 @@ def _published_versions(repository: Path) -> dict[bytes, int]:
     """Map the code digest of each image in a firmware repository to its firmware version.
 
     The repository's TUF metadata is verified against the repository's own root metadata, not against a
-    separately trusted copy.
+    separately trusted copy. Expired metadata causes only a warning, because an offline copy is not renewed.
 
     Raises:
-        FirmwareRefused: The repository's metadata does not verify or has expired.
+        FirmwareRefused: The repository's metadata does not verify.
     """
     from hsm_pool.partition.firmware.update import FirmwareSource
     from hsm_pool.tools.firmware_repository import Repository
 
     with tempfile.TemporaryDirectory() as state:
         source = FirmwareSource(repository, Path(state), Repository(repository).root())
-        source.refresh()
+        source.refresh_offline_copy()
+        _warn_if_expired(repository)
         return {image.measurement: version for version, image in source.known().items()}
+
+
+def _warn_if_expired(repository: Path) -> None:
+    expires = min(expiry_times(repository).values(), default=None)
+    if expires is not None and expires <= time.time():
+        day = time.strftime("%Y-%m-%d", time.gmtime(expires))
+        echo(
+            f"warning: the firmware repository {repository} expired on {day}. Its signatures are valid, but "
+            "it shows no later release or revoked key",
+            err=True,
+        )
 
 
 def _directory(data_dir: Path) -> Path:

@@ -102,6 +102,10 @@ class _Client(Updater):
         self._load_root()
         if self._trusted_set.root.is_expired():  # checked first, because a refresh caches what it verifies
             raise ExpiredMetadataError("the root metadata has expired")
+        self.refresh_at_any_age()
+
+    def refresh_at_any_age(self) -> None:
+        """Like ``refresh``, but all metadata may have expired, including the root."""
         # python-tuf has no option for this. Its checks of signatures and versions are unaffected.
         self._trusted_set.reference_time = datetime.min.replace(tzinfo=UTC)
         self.refresh()
@@ -126,6 +130,14 @@ class FirmwareSource:
         """
         with _translate_errors():
             self._updater().get_targetinfo(target_path(1))  # any target name loads the targets metadata
+
+    def refresh_offline_copy(self) -> None:
+        """Like :meth:`refresh`, but accept expired metadata. Partitions must not use this.
+
+        It is for an officer's or auditor's copy of the repository, which cannot be renewed.
+        """
+        with _translate_errors():
+            self._client().refresh_at_any_age()
 
     def fetch(self, version: int, *, allow_expired: bool = False) -> tuple[Published, bytes]:
         """Download an image and verify it against fresh metadata.
@@ -174,6 +186,14 @@ class FirmwareSource:
 
     def _updater(self, *, allow_expired: bool = False) -> Updater:
         """Return a TUF updater that has just refreshed the repository's metadata."""
+        updater = self._client()
+        if allow_expired:
+            updater.refresh_ignoring_expiry()
+        else:
+            updater.refresh()
+        return updater
+
+    def _client(self) -> _Client:
         self._state.mkdir(mode=0o700, parents=True, exist_ok=True)
         # python-tuf counts rotations from the pinned root, including those that it has cached.
         cached_roots = len(list(self._state.glob("root_history/*.root.json")))
@@ -185,7 +205,7 @@ class FirmwareSource:
             targets_max_length=METADATA_BYTES_MAX,
         )
         base = self._repository.resolve().as_uri()
-        updater = _Client(
+        return _Client(
             str(self._state),
             f"{base}/metadata/",
             str(self._state),
@@ -194,8 +214,3 @@ class FirmwareSource:
             config=config,
             bootstrap=self._root,
         )
-        if allow_expired:
-            updater.refresh_ignoring_expiry()
-        else:
-            updater.refresh()
-        return updater

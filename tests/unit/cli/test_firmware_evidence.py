@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import tempfile
 from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
 
 from hsm_pool.cli.common.runner import failure_of
+from hsm_pool.cli.security_domain import evidence_files
 from hsm_pool.cli.security_domain.evidence_files import AnchorOptions, Anchors
+from hsm_pool.client import data_directory
 from hsm_pool.errors import EvidenceRefused, FirmwareRefused
 from hsm_pool.partition.attestation.verifier import Expected
+from hsm_pool.tools import firmware_repository
 from mhsm.evidence.v1 import evidence_pb2
 from tests.support.attested import TestPool
 from tests.unit.partition.firmware.publisher import Publisher
@@ -32,8 +36,16 @@ class Elsewhere:
         return Anchors.load(self.directory / "no-pool", AnchorOptions(*roots, None, repository))
 
 
+@pytest.fixture(params=[0, 8, 400])
+def age_days(request: pytest.FixtureRequest) -> int:
+    """The timestamp expires after a week, and the other metadata after a year."""
+    return request.param
+
+
 @pytest.fixture
-def elsewhere(tmp_path: Path) -> Elsewhere:
+def elsewhere(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, age_days: int) -> Elsewhere:
+    signed_at = datetime.now(UTC).replace(microsecond=0) - timedelta(days=age_days)
+    monkeypatch.setattr(firmware_repository, "_now", lambda: signed_at)
     pool, publisher = TestPool(tmp_path / "pool"), Publisher(tmp_path)
     (tmp_path / "platform.crt").write_bytes(pool.platform_root.certificate_pem)
     (tmp_path / "owner.crt").write_bytes(pool.owner_root.certificate_pem)
@@ -51,6 +63,21 @@ def test_the_repository_vouches_for_the_firmware_of_a_patched_pool(elsewhere: El
     with pytest.raises(EvidenceRefused, match=r"mhsm\.measurement"):
         anchors.verifier.verify(elsewhere.evidence[2], EXPECTED)
     assert Path(tempfile.gettempdir()).is_dir(), "the temporary directory still exists"
+
+
+def test_only_an_expired_copy_causes_a_warning(elsewhere: Elsewhere, age_days: int, capsys) -> None:
+    elsewhere.anchors(elsewhere.publisher.directory)
+    assert ("expired on" in capsys.readouterr().err) == bool(age_days)
+
+
+def test_listed_firmware_below_the_floor_is_rejected(elsewhere: Elsewhere, monkeypatch) -> None:
+    directory = elsewhere.directory
+    (directory / data_directory.OWNER_ROOT).parent.mkdir()
+    (directory / "owner.crt").rename(directory / data_directory.OWNER_ROOT)
+    monkeypatch.setattr(evidence_files, "security_version_floor", lambda _: 99)
+    trust = AnchorOptions(directory / "platform.crt", firmware_repository=elsewhere.publisher.directory)
+    with pytest.raises(EvidenceRefused, match="below the pool's minimum"):
+        Anchors.load(directory, trust).verifier.verify(elsewhere.evidence[1], EXPECTED)
 
 
 def test_without_a_repository_the_error_explains_how_to_verify_other_versions(elsewhere: Elsewhere) -> None:
