@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import base64
 import json
+import time
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -16,17 +17,19 @@ from typing import Any
 import click
 from cryptography import x509
 
-from hsm_pool.cli.common.exit_codes import QUORUM, fail
+from hsm_pool.cli.common.exit_codes import QUORUM, VERIFICATION, fail
 from hsm_pool.cli.common.files import write_new
 from hsm_pool.cli.common.input_files import errors_for_file, fail_on_parse_error, read_bounded, read_value
 from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, partition_option
 from hsm_pool.cli.security_domain import evidence_files
-from hsm_pool.cli.security_domain.ceremony_progress import purpose, stage, untested_officers
+from hsm_pool.cli.security_domain.ceremony_progress import DOMAIN_FILE, purpose, stage, untested_officers
 from hsm_pool.cli.security_domain.evidence_files import Anchors
 from hsm_pool.client import ceremony_options
 from hsm_pool.client.connection import load_connection
+from hsm_pool.common import durations
 from hsm_pool.errors import EvidenceRefused, InvalidField
-from hsm_pool.limits import PARTITIONS
+from hsm_pool.limits import CEREMONY_SECONDS, PARTITIONS
+from hsm_pool.partition.attestation.claims import Claims
 from hsm_pool.partition.attestation.evidence import exchange_key_report_data
 from hsm_pool.partition.attestation.verifier import Expected, claimed_pool_id, unverified_claims
 from mhsm.evidence.v1 import evidence_pb2
@@ -37,6 +40,9 @@ from security_domain.azure.document import Document
 from security_domain.encoding import decode_lenient
 from security_domain.errors import InvalidOfficers
 from security_domain.fingerprints import words
+
+_LAST_SECOND = 253_402_300_799
+"""The end of the year 9999, in Unix time."""
 
 attempt_option = click.option(
     "--attempt",
@@ -83,6 +89,10 @@ class Attempt:
     evidence: evidence_pb2.Evidence
     exchange_certificate_der: bytes
     """The certificate to encrypt a restore blob to in a recovery. It is empty in other ceremonies."""
+    lifetime_seconds: int
+    all_new_officers: bool
+    new_pool: bool
+    """This field and the two before it are used only in hints. Files of release 1.4 and earlier lack them."""
 
     @property
     def detail(self) -> bytes:
@@ -114,6 +124,9 @@ def write_attempt(path: Path, ceremony: security_domain_pb2.Ceremony, data_dir: 
         "expires": ceremony.expires.ToJsonString(),
         "new_officers": list(ceremony.new_officers),
         "new_required": ceremony.new_required,
+        "lifetime_seconds": ceremony.lifetime_seconds,
+        "all_new_officers": ceremony.all_new_officers,
+        "new_pool": ceremony.new_pool,
         "evidence": evidence_files.encode(ceremony.evidence),
         "root_words": evidence_files.root_words(data_dir),
     }
@@ -144,7 +157,42 @@ def read_attempt(path: Path) -> Attempt:
             int(content["new_required"]),
             evidence_files.decode(content["evidence"]),
             decode_lenient(content["exchange_certificate"]),
+            int(content.get("lifetime_seconds", 0)),
+            bool(content.get("all_new_officers")),
+            bool(content.get("new_pool")),
         )
+
+
+def restart_hint(attempt: Attempt) -> str:
+    """Return the next steps after an attempt has ended: the command that starts it again."""
+    new = f"--required {attempt.new_required or 'N'} --officer CERTIFICATE..."
+    commands = {
+        submission.ACTIVATION: f"download {new} --output NEW-DOMAIN.json --attempt-output NEW-ATTEMPT.json",
+        submission.RECOVERY: "init-recovery --output NEW-ATTEMPT.json",
+        submission.VERIFICATION: "verify --output NEW-ATTEMPT.json",
+        submission.SHARE_ROTATION: f"rotate-shares {new} --output NEW-ATTEMPT.json",
+        submission.NEW_GENERATION: f"new-generation {new} --output NEW-ATTEMPT.json",
+    }
+    command = commands.get(attempt.purpose, "--help")
+    if attempt.new_pool and attempt.exchange_public_key:
+        command += f" --security-domain {DOMAIN_FILE}"
+    if attempt.all_new_officers:
+        command += " --all-new-officers"
+    if attempt.lifetime_seconds > CEREMONY_SECONDS:
+        command += f" --expires-in {durations.format_ms(1000 * attempt.lifetime_seconds)}"
+    return (
+        "unless the ceremony completed, the administrator starts it again; --expires-in allows up to 7d\n"
+        f"mhsm security-domain {command}"
+    )
+
+
+def describe_expiry(claims: Claims) -> str:
+    """Include the local time, because an offline machine's clock may be wrong."""
+    return f"it expired at {_utc(claims.expires_at)} (this machine's clock shows {_utc(time.time())})"
+
+
+def _utc(seconds: float) -> str:
+    return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(min(seconds, _LAST_SECOND)))
 
 
 def require_evidence(source: Path, attempt: Attempt, anchors: Anchors, receiver: bytes) -> list[str]:
@@ -154,9 +202,9 @@ def require_evidence(source: Path, attempt: Attempt, anchors: Anchors, receiver:
     It must run before an officer decrypts a share.
 
     Raises:
-        EvidenceRefused: The evidence is missing or expired, or is not for this key and this run of the
-            ceremony. Also raised if the partition is not in the trusted pool or violates the admission
-            policy.
+        EvidenceRefused: The evidence is missing, or is not for this key and this run of the ceremony. Also
+            raised if the partition is not in the trusted pool or violates the admission policy.
+        Failure: The attempt has expired.
     """
     if not receiver:
         raise EvidenceRefused(
@@ -172,7 +220,15 @@ def require_evidence(source: Path, attempt: Attempt, anchors: Anchors, receiver:
         exchange_key=attempt.exchange_public_key,
         partition_index=attempt.partition,
     )
-    claims = anchors.verify(source, attempt.evidence, expected)
+    try:
+        claims = anchors.verify(source, attempt.evidence, expected)
+    except EvidenceRefused as error:
+        expired = unverified_claims(attempt.evidence)
+        if expired is None or error.metadata.get("claim") != "exp":
+            raise
+        # The expiry is checked after the signatures, so the file is authentic.
+        message = f"this attempt has ended: {describe_expiry(expired)}"
+        fail(message, restart_hint(attempt), VERIFICATION, reason=error.reason)
     name = "exchange certificate" if receiver == attempt.exchange_certificate_der else "exchange key"
     return [
         f"partition {claims.partition_index} of pool {claims.pool_id} holds the {name}",
@@ -181,6 +237,7 @@ def require_evidence(source: Path, attempt: Attempt, anchors: Anchors, receiver:
         f"  platform root: {anchors.words['platform']}",
         f"  owner root:    {anchors.words['owner']}",
         "compare these words with the administrator's; if they differ, stop",
+        *([f"the attempt expires at {_utc(claims.expires_at)}"] if claims.expires_at else []),
     ]
 
 

@@ -19,6 +19,7 @@ from hsm_pool.cli.common.terminal import echo
 from hsm_pool.cli.security_domain.attempts import (
     attempt_option,
     certificates,
+    expires_in_option,
     read_attempt,
     require_evidence,
     require_own_pool,
@@ -32,6 +33,7 @@ from hsm_pool.cli.security_domain.ceremony_progress import (
     describe_result,
     submit_share,
 )
+from hsm_pool.cli.security_domain.ended_attempts import require_in_progress
 from hsm_pool.cli.security_domain.evidence_files import AnchorOptions, Anchors, anchor_options
 from hsm_pool.cli.security_domain.officer_keys import (
     OFFICER_FILE,
@@ -136,12 +138,14 @@ def restore_blob(
 @click.option(
     "--attempt", "attempt_file", type=EXISTING_FILE, help="With --restore-blob: the file from init-recovery."
 )
+@expires_in_option
 @common_options
 def upload(
     domain_file: Path | None,
     attempt_output: Path | None,
     blob_file: Path | None,
     attempt_file: Path | None,
+    expires_in: str | None,
     common: CommonOptions,
 ) -> None:
     """Upload a lost pool's security domain to a new pool, as a file or as a restore blob.
@@ -151,8 +155,12 @@ def upload(
     a recovery that init-recovery started.
     """
     if domain_file and attempt_output and not (blob_file or attempt_file):
-        begin_recovery(common, partition=None, output=attempt_output, domain_file=domain_file)
+        begin_recovery(
+            common, partition=None, output=attempt_output, domain_file=domain_file, expires_in=expires_in
+        )
     elif blob_file and attempt_file and not (domain_file or attempt_output):
+        if expires_in:
+            raise click.UsageError("--expires-in needs --security-domain")
         _upload_blob(attempt_file, blob_file, common)
     else:
         raise click.UsageError("give --security-domain and --attempt-output, or --restore-blob and --attempt")
@@ -168,6 +176,7 @@ def _upload_blob(attempt_file: Path, blob_file: Path, common: CommonOptions) -> 
             f"{blob_file} is a security-domain file, not a restore blob",
             "create the blob from it\nmhsm security-domain restore-blob --help",
         )
+    require_in_progress(attempt, common)
     with common.connect() as pool, errors_for_file(blob_file):
         ceremony = pool.upload_restore_blob(attempt.partition, attempt.attempt_id, blob)
         await_unlocked(pool, ceremony)

@@ -108,6 +108,8 @@ def fetch_file(
             "mhsm security-domain verify --output ATTEMPT.json\n"
             "then fetch the file, and cancel the ceremony if you do not need it",
         )
+    if ceremony.superseded:
+        fail(f"this ceremony was {ceremony_progress.SUPERSEDED}", ceremony_progress.next_command(ceremony))
     if azure_output and not ceremony.azure_security_domain_file:
         fail("this pool has no file in Azure's format: its domain was recovered without one")
     if not ceremony.security_domain_file:

@@ -30,6 +30,7 @@ from hsm_pool.cli.security_domain.attempts import (
     require_share,
     to_document,
 )
+from hsm_pool.cli.security_domain.ended_attempts import require_in_progress
 from hsm_pool.cli.security_domain.evidence_files import AnchorOptions, Anchors, anchor_options
 from hsm_pool.cli.security_domain.officer_keys import (
     OFFICER_FILE,
@@ -42,7 +43,8 @@ from hsm_pool.cli.security_domain.officer_keys import (
     find_key,
     password_file_option,
 )
-from hsm_pool.errors import CeremonyState, PermissionDenied
+from hsm_pool.client.connection import NoConnection
+from hsm_pool.errors import EvidenceRefused, MHSMError
 from mhsm.security_domain.v1 import security_domain_pb2
 from security_domain import container, submission
 from security_domain.azure import document as azure_document
@@ -58,6 +60,8 @@ _NEW_FILE_PURPOSES = frozenset({submission.ACTIVATION, submission.NEW_GENERATION
 
 In these, the list of new officers that is shown for confirmation comes from that file.
 """
+_FIRMWARE_CLAIMS = frozenset({"mhsm.measurement", "mhsm.security_version"})
+"""The claims for which an authentic attempt file can be rejected after a patch has ended the attempt."""
 _DOMAIN_FILE_HINT = "--security-domain is the file that download or fetch-file wrote"
 _RIGHT_FILE = (
     "use the file of the officers who must submit now: --security-domain\n"
@@ -133,18 +137,24 @@ def submit_share(
             raise click.UsageError("--password-file needs --officer-key")
         submitted = read_json(submission_file, submission.SUBMISSION_BYTES_MAX)
         require_own_pool(attempt_file, attempt, common.data_dir)
-        _require_in_progress(attempt, common)
+        require_in_progress(attempt, common)
         _confirm([f"exchange key: {words(attempt.exchange_public_key)}", *_purpose_lines(attempt)], yes=yes)
     else:
         if not domain_file or not key_file:
             raise click.UsageError("give both --security-domain and --officer-key, or give --submission")
         refuse_existing(output)
         anchors = Anchors.load(common.data_dir, trust)
-        fingerprints = require_evidence(attempt_file, attempt, anchors, attempt.exchange_public_key)
+        try:
+            fingerprints = require_evidence(attempt_file, attempt, anchors, attempt.exchange_public_key)
+        except EvidenceRefused as error:
+            if not output and error.metadata.get("claim") in _FIRMWARE_CLAIMS:
+                with suppress(MHSMError, NoConnection):
+                    require_in_progress(attempt, common)
+            raise
 
         def confirm(lines: list[str]) -> None:
             if not output:
-                _require_in_progress(attempt, common)
+                require_in_progress(attempt, common)
             _confirm([*fingerprints, *lines], yes=yes)
 
         submitted = _make_submission(attempt, domain_file, key_file, passwords, certificate_file, confirm)
@@ -171,16 +181,6 @@ def submit_share(
         for option, root in (("--platform-root", trust.platform_root), ("--owner-root", trust.owner_root)):
             next_steps += f" {option} {shlex.quote(str(root))}" if root else ""
     _report_progress(ceremony, common.as_json, next_steps)
-
-
-def _require_in_progress(attempt: Attempt, common: CommonOptions) -> None:
-    # A caller may have the right to submit shares, but not to read the ceremony.
-    with common.connect() as pool, suppress(PermissionDenied):
-        ceremony = pool.get_ceremony(attempt.partition)
-        if ceremony is None or ceremony.attempt_id != attempt.attempt_id:
-            raise CeremonyState(
-                "this attempt has ended: no ceremony with this attempt ID is in progress on this partition"
-            )
 
 
 def _make_submission(
@@ -282,6 +282,15 @@ def _report_progress(ceremony: security_domain_pb2.Ceremony, as_json: bool, next
     if ceremony.complete:
         text += f": {ceremony_progress.describe_result(ceremony)}"
         next_steps = ceremony_progress.completion_hints(ceremony)
+        if untested := ceremony_progress.untested_officers(ceremony):
+            names = officer_names(ceremony.security_domain_file)
+            for officer in untested:
+                warning = f"warning: key not tested with the new file: officer {officer}  {names[officer]}"
+                echo(warning.rstrip(), err=True)
+            next_steps = (
+                "test those keys in a proof of quorum before you destroy the old file\n"
+                f"mhsm security-domain verify --output proof.json\n{next_steps}"
+            )
     elif not ceremony.accepted:
         text = f"the old quorum is complete; the new file waits for {ceremony.required} new shares"
         next_steps = ceremony_progress.fetch_file(ceremony.partition_index)

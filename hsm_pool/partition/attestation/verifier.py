@@ -130,7 +130,10 @@ class Verifier:
             )
         self._check_expected(claims, expected)
         if claims.security_version < self._security_version_floor:
-            raise EvidenceRefused("the attested firmware's security version is below the pool's minimum")
+            raise EvidenceRefused(
+                "the attested firmware's security version is below the pool's minimum",
+                claim="mhsm.security_version",
+            )
         try:
             release_policy.require(self._policy, admission.AUTHORITY, claims.as_dict())
         except PolicyNotMet as unmet:
@@ -161,7 +164,7 @@ class Verifier:
                 "the evidence was issued for another purpose: its report data does not match"
             )
         if claims.expires_at and claims.expires_at <= self._now().timestamp():
-            raise EvidenceRefused("the evidence has expired")
+            raise EvidenceRefused("the evidence has expired", claim="exp")
 
 
 def open_token(
@@ -180,11 +183,14 @@ def open_token(
         )
     try:
         payload, uri, certificate = _verified_token(token, root)
-        if not certificate.not_valid_before_utc <= now <= certificate.not_valid_after_utc:
-            raise ValueError("the certificate is expired or not yet valid")
     except Exception:  # noqa: BLE001 - the CBOR, COSE and X.509 parsers raise many types
         text = f"the {what}'s token does not verify under the {what} root of this pool"
         raise EvidenceRefused(text) from None
+    if not certificate.not_valid_before_utc <= now <= certificate.not_valid_after_utc:
+        raise EvidenceRefused(
+            f"the {what}'s token does not verify: its certificate is expired or not yet valid; check this "
+            f"machine's clock, which shows {now:%Y-%m-%d}"
+        )
     return payload, uri, certificate
 
 

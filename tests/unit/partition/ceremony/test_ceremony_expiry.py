@@ -29,7 +29,6 @@ def test_idle_attempt_expires_and_its_child_exits(
     monkeypatch: pytest.MonkeyPatch, officers: list[TestOfficer]
 ) -> None:
     """G3, G4: expiry needs no call, and the status no longer shows the attempt's shares."""
-    monkeypatch.setattr(limits, "CEREMONY_SECONDS", 1)
     start_child, children = ceremony_attempts.start_child, []
 
     def start_and_record(*arguments: Any) -> Any:
@@ -42,7 +41,7 @@ def test_idle_attempt_expires_and_its_child_exits(
     monkeypatch.setattr(ceremony_attempts, "start_child", start_and_record)
     held = ceremonies.Ceremonies(provisioned())
     try:
-        begun = held.download([officer.certificate_der for officer in officers], 2, "r" * 36)
+        begun = held.download([officer.certificate_der for officer in officers], 2, "r" * 36, 1)
         (child,) = children
         until(lambda: held._attempts.current is None, 30, "the end of the attempt")
         assert not child.alive
@@ -53,8 +52,9 @@ def test_idle_attempt_expires_and_its_child_exits(
         held.close()
 
 
+@pytest.mark.parametrize("lifetime", [0, limits.CEREMONY_SECONDS_MAX])
 def test_an_expired_exchange_key_is_gone(
-    monkeypatch: pytest.MonkeyPatch, officers: list[TestOfficer]
+    lifetime: int, monkeypatch: pytest.MonkeyPatch, officers: list[TestOfficer]
 ) -> None:
     """Uses a real child and real shares; only the partition and the clock are stubs."""
     now = [1000.0]
@@ -62,13 +62,13 @@ def test_an_expired_exchange_key_is_gone(
     partition = provisioned()
     held = ceremonies.Ceremonies(partition)
     try:
-        begun = held.download([officer.certificate_der for officer in officers], 2, "r" * 36)
+        begun = held.download([officer.certificate_der for officer in officers], 2, "r" * 36, lifetime)
         submissions = [
             make_submission(begun.file, officer.key, begun.attempt_id, begun.exchange_public_key, ACTIVATION)
             for officer in officers
         ]
         assert held.submit_share(begun.attempt_id, submissions[0], REQUESTER).accepted == 1
-        now[0] += limits.CEREMONY_SECONDS - 1
+        now[0] += (lifetime or limits.CEREMONY_SECONDS) - 1
         assert held.submit_share(begun.attempt_id, submissions[1], REQUESTER).accepted == 2
         assert (current := held.current())
         assert current.accepted == 2
