@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
+from concurrent.futures import Future
 from functools import cache, partial
 from pathlib import Path
 from types import SimpleNamespace
@@ -16,7 +18,7 @@ from hsm_pool.partition import start_checks
 from hsm_pool.partition.attestation.claims import DebugStatus
 from hsm_pool.partition.ceremony import ceremony_start, child, parent
 from hsm_pool.partition.firmware.bounded_reads import BoundedReads
-from hsm_pool.partition.runtime import partition, serving
+from hsm_pool.partition.runtime import partition, peer_broadcast, serving
 from hsm_pool.partition.store import state_file
 from mhsm.ceremony.v1.ceremony_pb2 import CeremonyRequest, CeremonyResponse
 from security_domain import container
@@ -50,6 +52,28 @@ class _CeremonyChild:
         self.alive = False
 
 
+class _WorkerPool(Omitted):
+    """Runs each call to a peer on a simulated thread."""
+
+    def submit(self, function: Callable[..., Any], *arguments: Any) -> Any:
+        future: Future[Any] = Future()
+        done = stand_ins.Event()
+
+        def run() -> None:
+            try:
+                future.set_result(function(*arguments))
+            except grpc.RpcError as error:
+                future.set_exception(error)
+            done.set()
+
+        def result() -> Any:
+            done.wait()
+            return future.result(0)
+
+        stand_ins.Thread(run, "peer-call").start()
+        return SimpleNamespace(result=result)
+
+
 class _AuditLog(Omitted):
     refuses = False
     sequence = 0
@@ -80,6 +104,7 @@ def install(directory: Path) -> None:
     os.fsync = DISKS.fsync
     state_file.os = DISKS
     ceremony_start.CeremonyChild = _CeremonyChild
+    peer_broadcast.WorkerPool = lambda *_, **__: _WorkerPool()
     BoundedReads.run = lambda _, read, *__: read()
     partition.Attester = partial(partition.Attester, debug=lambda: DebugStatus.DISABLED_SINCE_BOOT)
 
