@@ -115,6 +115,7 @@ def test_a_token_in_a_plan_and_a_payment_approval(admin, tmp_path):
     activate_with_one_token(admin, card)
     admin.machine.variables["SOFTHSM2_CONF"] = str(card.directory / "softhsm2.conf")
     admin.mhsm("payment lmk create --lmk 5 --test")
+    admin.mhsm("payment authorize import --lmk 5")
     assert "1 of 2" in admin.mhsm(
         f"payment approve --yes --officer-key {card.uri} --password-file -", 0, card.pin
     )
