@@ -21,6 +21,7 @@ from hsm_pool.cli.common.exit_codes import QUORUM, VERIFICATION, fail
 from hsm_pool.cli.common.files import write_new
 from hsm_pool.cli.common.input_files import errors_for_file, fail_on_parse_error, read_bounded, read_value
 from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, partition_option
+from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.security_domain import evidence_files
 from hsm_pool.cli.security_domain.ceremony_progress import DOMAIN_FILE, purpose, stage, untested_officers
 from hsm_pool.cli.security_domain.evidence_files import Anchors
@@ -175,11 +176,11 @@ def restart_hint(attempt: Attempt) -> str:
     }
     command = commands.get(attempt.purpose, "--help")
     if attempt.new_pool and attempt.exchange_public_key:
-        command += f" --security-domain {DOMAIN_FILE}"
+        command += f" --security-domain {quote(DOMAIN_FILE)}"
     if attempt.all_new_officers:
         command += " --all-new-officers"
     if attempt.lifetime_seconds > CEREMONY_SECONDS:
-        command += f" --expires-in {durations.format_ms(1000 * attempt.lifetime_seconds)}"
+        command += f" --expires-in {quote(durations.format_ms(1000 * attempt.lifetime_seconds))}"
     return (
         "unless the ceremony completed, the administrator starts it again; --expires-in allows up to 7d\n"
         f"mhsm security-domain {command}"
