@@ -17,11 +17,17 @@ from hsm_pool.client.data_directory import (
     local_nodes,
     pool_settings,
 )
-from hsm_pool.common import spare_files
-from hsm_pool.node.files import checks, inventory, shared_files, table
+from hsm_pool.common import shared_files, spare_files
+from hsm_pool.node.files import checks, inventory, table
 from hsm_pool.node.files.table import Kind, Recovery
 
 _NAMES_SHOWN: Final = 3
+_SHARED = table.Kind(
+    Recovery.REQUIRED,
+    shared_files.NAMES,
+    stops="pool",
+    otherwise="take it from another machine: it must be the same on all three (mhsm help tokens)",
+)
 
 
 class Damage(NamedTuple):
@@ -105,7 +111,7 @@ def find(directory: Path, pool: dict[str, Any], prefix: str = "") -> list[Damage
             continue
         if name in shared:
             if problem := shared_files.problem(directory / name, shared[name]):
-                found.append(Damage(directory, name, problem, shared_files.KIND, Recovery.REQUIRED))
+                found.append(Damage(directory, name, problem, _SHARED, Recovery.REQUIRED))
             continue
         kind = table.kind_of(name)
         if kind is None:

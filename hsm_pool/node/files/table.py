@@ -17,17 +17,17 @@ from typing import Final, Literal, NamedTuple
 from hsm_pool.client import node_settings
 from hsm_pool.client.data_directory import ADMISSION_POLICY, INVENTORY, OWNER_ROOT, PLATFORM_ROOT
 from hsm_pool.client.nested_pools import RECORDS
-from hsm_pool.common import spare_files
+from hsm_pool.common import shared_files, spare_files
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.files import checks
 
 CLIENT_CA: Final = "pki/client-ca.crt"
 CLIENT_CA_KEY: Final = "pki/client-ca.key"
-CLIENT_SECRET: Final = "token-issuer/client-secret"  # noqa: S105 - a file name
+CLIENT_SECRET: Final = shared_files.CLIENT_SECRET
 DOCUMENTS: Final = "token-issuer/documents.db"
 DOCUMENTS_KEY: Final = "token-issuer/principal-secret"
 DELIVERY_DATABASES: Final = ("token-issuer/deliveries.db", "token-issuer/diagnostics.db")
-ISSUER_KEYS: Final = ("token-issuer/signing-key.json", "token-issuer/attestation-key.json")
+ISSUER_KEYS: Final = shared_files.ISSUER_KEYS
 RESOURCES: Final = "token-issuer/resources.json"
 FIRMWARE_ROOT: Final = "policy/firmware/metadata/1.root.json"
 _NODE: Final = re.compile(r"^nodes/([0-2])/")

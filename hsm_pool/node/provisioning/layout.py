@@ -25,7 +25,7 @@ from hsm_pool.client.data_directory import (
 )
 from hsm_pool.client.development_client import object_id
 from hsm_pool.client.node_settings import AGENT_FILE, PARTITION_FILE
-from hsm_pool.common import development_authority, region, rest_formats
+from hsm_pool.common import development_authority, region, rest_formats, shared_files
 from hsm_pool.common import settings as settings_module
 from hsm_pool.common.regular_files import read_own_file
 from hsm_pool.common.settings import (
@@ -48,7 +48,6 @@ from hsm_pool.common.settings import (
 from hsm_pool.identity.issuer_files import ATTESTATION_KEY, KEYS_PATH, SIGNING_KEY, new_key
 from hsm_pool.identity.issuer_key_cache import POOL_FIELD, KeyCache, KeySource
 from hsm_pool.limits import PARTITIONS
-from hsm_pool.node.files import shared_files, table
 from hsm_pool.node.provisioning import new_directory, pool_firmware
 from hsm_pool.node.provisioning.machines import (
     ISSUER_URLS,
@@ -287,7 +286,7 @@ class _Builder:
             first = self._building / self._machine_prefix(0)
             secret = development_client.client_secret(first / "token-issuer")
             for index in range(1, PARTITIONS):
-                self._write(self._machine_prefix(index) + table.CLIENT_SECRET, secret.encode())
+                self._write(self._machine_prefix(index) + shared_files.CLIENT_SECRET, secret.encode())
             common[shared_files.POOL_FIELD] = shared_files.digests(first)
             common[ISSUER_URLS] = [f"https://{host}:{self._cloud_port}" for host in self._hosts]
             common[REST_URL] = machines.rest_url

@@ -11,8 +11,8 @@ from contextlib import ExitStack
 import pytest
 
 from hsm_pool.tools.chaos.hosts import Hosts, NoHosts
-from tests.integration.node.test_any_machine import Site
 from tests.support.loopback_machines import ALL
+from tests.support.named_machines import Site
 from tests.support.running_pool import until
 from tests.upgrade.stored_pool import ACTIVATION
 

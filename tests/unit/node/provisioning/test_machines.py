@@ -14,10 +14,10 @@ from cryptography import x509
 from hsm_pool.cli.main import mhsm
 from hsm_pool.client.connection import load_running
 from hsm_pool.client.data_directory import DirectoryRefused, local_nodes, pool_settings
-from hsm_pool.common import settings
+from hsm_pool.common import settings, shared_files
 from hsm_pool.common.settings import NodeSettings, PartitionSettings, listened_on
 from hsm_pool.node.etcd.store_member import command_of
-from hsm_pool.node.files import damage, shared_files
+from hsm_pool.node.files import damage
 from hsm_pool.node.provisioning import ports
 from hsm_pool.node.provisioning.layout import NewPool, provision
 from hsm_pool.node.provisioning.machines import Machines, is_host
@@ -47,7 +47,7 @@ def secrets_below(directory: Path) -> set[bytes]:
 
 def test_g3_machines_share_only_the_secrets_of_the_token_issuer(data_directory: Path) -> None:
     owners = [data_directory / f"machine-{index}" for index in range(3)] + [data_directory / "operator"]
-    shared = {(owners[0] / name).read_bytes() for name in shared_files.KIND.patterns}
+    shared = {(owners[0] / name).read_bytes() for name in shared_files.NAMES}
     assert [secrets_below(owner) & shared for owner in owners] == [shared, shared, shared, set()]
     found = [secrets_below(owner) - shared for owner in owners]
     assert [len(secrets) for secrets in found[1:3]] == [13, 13]
@@ -124,7 +124,7 @@ def test_the_sandbox_lets_a_partition_reach_the_backup_courier(data_directory: P
     assert 7308 in confinement._partition_connects_to(partition(data_directory, 1))
 
 
-@pytest.mark.parametrize("name", shared_files.KIND.patterns)
+@pytest.mark.parametrize("name", shared_files.NAMES)
 @pytest.mark.parametrize("problem", ["missing", "damaged"])
 def test_a_secret_of_the_issuer_cannot_change_on_one_machine(
     data_directory: Path, tmp_path: Path, name: str, problem: str

@@ -11,20 +11,16 @@ from pathlib import Path
 from typing import Final
 
 from hsm_pool.common.regular_files import read_own_file
-from hsm_pool.node.files import table
 
 POOL_FIELD: Final = "shared_files"
-KIND: Final = table.Kind(
-    table.Recovery.REQUIRED,
-    (*table.ISSUER_KEYS, table.CLIENT_SECRET),
-    stops="pool",
-    otherwise="take it from another machine: it must be the same on all three (mhsm help tokens)",
-)
+ISSUER_KEYS: Final = ("token-issuer/signing-key.json", "token-issuer/attestation-key.json")
+CLIENT_SECRET: Final = "token-issuer/client-secret"  # noqa: S105 - a file name
+NAMES: Final = (*ISSUER_KEYS, CLIENT_SECRET)
 _BYTES_MAX: Final = 4096
 
 
 def digests(directory: Path) -> dict[str, str]:
-    return {name: _digest(directory / name) for name in KIND.patterns}
+    return {name: _digest(directory / name) for name in NAMES}
 
 
 def problem(file: Path, digest: str) -> str:
