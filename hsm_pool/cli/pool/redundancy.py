@@ -38,7 +38,7 @@ class StoreMember:
 @dataclass(frozen=True, slots=True)
 class Problem:
     component: Literal[
-        "store_member", "link", "node_agent", "supervisor", "fabric_controller", "token_issuer"
+        "store_member", "link", "node_agent", "supervisor", "fabric_controller", "token_issuer", "client_port"
     ]
     index: int
     """The affected node. For a link or the controller, it is the node that is not reached."""
@@ -69,10 +69,11 @@ class Redundancy:
 
 
 def check(pool: Pool, connection: Connection, rows: list[PartitionStatus]) -> Redundancy:
-    """Have each partition that responds check the rest of the pool, and probe the token issuers."""
+    """Have each partition that responds check the rest of the pool, and probe the ports that clients use."""
     call = replace(calls.partition_status(), request=GetPartitionStatusRequest(check_health=True))
     with ThreadPoolExecutor() as executor:
         pending = {row.index: executor.submit(pool.call, call, row.index) for row in rows if row.responds}
+        port_problems = executor.submit(_client_port_problems, connection, serving_indexes(rows))
         issuer_problems = list(_issuer_problems(connection, list(pending)))
     reports = {}
     for index, future in pending.items():
@@ -83,7 +84,7 @@ def check(pool: Pool, connection: Connection, rows: list[PartitionStatus]) -> Re
         if response.HasField("health"):
             reports[index] = response.health
     found = assess(connection, rows, reports)
-    return replace(found, problems=[*found.problems, *issuer_problems])
+    return replace(found, problems=[*found.problems, *issuer_problems, *port_problems.result()])
 
 
 def assess(connection: Connection, rows: list[PartitionStatus], reports: _Reports) -> Redundancy:
@@ -209,6 +210,25 @@ def _issuer_problems(connection: Connection, responding: list[int]) -> Iterator[
         index = machines[endpoint]
         text = f"the token issuer of machine {index} does not respond at {endpoint}: {fault.value}"
         yield Problem("token_issuer", index, text)
+
+
+def _client_port_problems(connection: Connection, serving: Sequence[int]) -> list[Problem]:
+    """Probe the ports for callers with tokens. Only the operator's host is expected to reach all of them."""
+    if _is_one_machine(connection) or connection.is_machine_directory or not serving:
+        return []
+    machines = {}
+    for index in serving:
+        entry = connection.partitions[index]
+        machines |= dict.fromkeys(filter(None, [entry.token_endpoint, entry.rest_endpoint]), index)
+    own_endpoints = {entry.rest_endpoint for entry in connection.partitions}
+    if connection.rest and (shared := connection.rest.url.removeprefix("https://")) not in own_endpoints:
+        machines[shared] = serving[0]
+    return [
+        Problem(
+            "client_port", machines[endpoint], f"clients on this host cannot use {endpoint}: {fault.value}"
+        )
+        for endpoint, fault in reachability.find_faults(connection, list(machines)).items()
+    ]
 
 
 def _is_one_machine(connection: Connection) -> bool:

@@ -128,6 +128,13 @@ def test_the_load_balancer_avoids_a_machine_that_drops_packets(site, machine):
         assert_programs_outlast(site, site.isolated(machine, (BRIDGE, *ALL)), await_detection)
 
 
+def test_the_status_reports_a_name_that_does_not_resolve(site):
+    site.resolve_name_to()
+    assert "cannot use hsm.example:7307: the name lookup fails" in site.run("mhsm status").stdout
+    site.resolve_name_to(*site.hosts.addresses)
+    until(lambda: "cannot use" not in site.run("mhsm status").stdout, 60, "a status without the problem")
+
+
 def test_a_copy_of_the_fabric_directory_resumes_a_partition(site):
     (site.home / "standby").mkdir()
     copy(site.home / "hsm/machine-0/fabric", site.home / "standby/fabric")

@@ -1,4 +1,4 @@
-"""The operator's status names each stopped process, blocked internal port and cut link."""
+"""The operator's status names each stopped process, blocked port and cut link."""
 
 import itertools
 import json
@@ -34,6 +34,8 @@ PORTS = {
     3: "link",
     4: "link",
     5: "link",
+    6: "client_port",
+    7: "client_port",
     8: "token_issuer",
 }
 """The component that the status names, by the port's distance from the first one."""
