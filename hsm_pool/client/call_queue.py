@@ -107,24 +107,32 @@ class CallQueue:
         }
         self._lock = threading.Lock()
         self._gates: dict[_GateKey, _Gate] = {}
+        self._only_call: Ticket | None = None
+        """A call that has the queue to itself. To save time, it passes the gates only once that matters."""
         self._duration = LatencyEstimate()
         self._last_failure = ""
 
     @property
     def is_in_use(self) -> bool:
-        return bool(self._gates)
+        return bool(self._gates or self._only_call)
 
     def join(self, ticket: Ticket, now: float) -> None:
         """Give a new call a slot, or queue it. In both cases, the caller must finally call :meth:`leave`."""
         with self._lock:
             ticket.path = (ticket.target, ("vault", ticket.vault), _SLOTS)
             ticket.queued_at = now
-            self._advance(ticket, ticket.path, now)
+            if self.is_in_use:
+                self._register_only_call()
+                self._advance(ticket, ticket.path, now)
+            else:
+                ticket.started_at = now
+                self._only_call = ticket
 
     def back_off(self, ticket: Ticket, now: float, failure: str) -> int:
         """Pass the slot on after a failed round. Return how many calls wait for the same retry budget."""
         with self._lock:
-            self._record_outcome(ticket, failure)
+            self._register_only_call()
+            self._record_outcome(ticket, failure, now)
             ticket.started_at = None
             self._release(ticket, ticket.path[-2:], now)
             return sum(len(self._gates[key].waiting) for key in ticket.path[:-2])
@@ -154,10 +162,11 @@ class CallQueue:
         """
         with self._lock:
             if ticket.started_at is not None and failure is not None:
-                self._record_outcome(ticket, failure)
-                if not failure:
-                    self._record_duration(ticket, now - ticket.started_at)
-            self._release(ticket, ticket.path, now)
+                self._record_outcome(ticket, failure, now)
+            if ticket is self._only_call:
+                self._only_call = None
+            else:
+                self._release(ticket, ticket.path, now)
 
     def close(self) -> None:
         with self._lock:
@@ -176,15 +185,20 @@ class CallQueue:
             message += f" (the previous call failed with {failure})"
         return Overloaded(message, client_queue=self.name)
 
-    def _record_outcome(self, ticket: Ticket, failure: str) -> None:
-        self._gates[ticket.target].failure = failure
-        self._last_failure = failure
+    def _register_only_call(self) -> None:
+        if ticket := self._only_call:
+            self._only_call = None
+            self._advance(ticket, ticket.path, ticket.queued_at)
 
-    def _record_duration(self, ticket: Ticket, seconds: float) -> None:
-        self._duration.add_sample(seconds)
-        self._gates[ticket.target].limit = self._limits[
-            "fast target" if seconds < _FAST_SECONDS else "target"
-        ]
+    def _record_outcome(self, ticket: Ticket, failure: str, now: float) -> None:
+        assert ticket.started_at is not None
+        seconds = now - ticket.started_at
+        self._last_failure = failure
+        if not failure:
+            self._duration.add_sample(seconds)
+        if gate := self._gates.get(ticket.target):
+            gate.failure = failure
+            gate.limit = self._limits["fast target" if seconds < _FAST_SECONDS else "target"]
 
     def _advance(self, ticket: Ticket, keys: tuple[_GateKey, ...], now: float) -> bool:
         """Move a call through gates until one is full. Return whether it has got a slot."""
