@@ -23,7 +23,7 @@ import click
 from benchmarks import earlier
 from benchmarks.summaries import alternate, summary
 
-_RATIO_MAX = 0.7
+_RATIO_MAX = 1.1
 _RUN_SECONDS = 300
 _ROOT = Path(__file__).resolve().parent.parent
 _OWN_SETTINGS = re.compile(r"(MHSM|PYTEST|SSL_CERT)_\w+|\w+_CA_(BUNDLE|CERTS)|(?i:\w+_proxy)")

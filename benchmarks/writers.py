@@ -28,7 +28,7 @@ from benchmarks.vault_cluster import VaultCluster
 _RATIO_MIN = 0.95
 """The lowest acceptable median ratio of a rate to that of the earlier commit."""
 _HIGHER_RATIOS = {("19e825690f1d62ba7b3a285148affd035951a14c", "eight_writers"): 1.5}
-"""Improvements that must not be lost, by commit and figure. This commit has version 1.1.0."""
+"""Improvements that must not be lost, by commit and figure. This one is six commits after release 1.1.0."""
 _ROUNDS_PER_POOL = 4
 """Keys accumulate, and a pool holds at most 5,000."""
 _KEYS_MAX = 240
