@@ -177,14 +177,18 @@ def restart_hint(attempt: Attempt) -> str:
     command = commands.get(attempt.purpose, "--help")
     if attempt.new_pool and attempt.exchange_public_key:
         command += f" --security-domain {quote(DOMAIN_FILE)}"
+    if attempt.purpose == submission.RECOVERY and attempt.partition:  # it may have the newest data
+        command += f" --partition {attempt.partition}"
     if attempt.all_new_officers:
         command += " --all-new-officers"
     if attempt.lifetime_seconds > CEREMONY_SECONDS:
         command += f" --expires-in {quote(durations.format_ms(1000 * attempt.lifetime_seconds))}"
-    return (
-        "unless the ceremony completed, the administrator starts it again; --expires-in allows up to 7d\n"
-        f"mhsm security-domain {command}"
-    )
+    hints = ["unless the ceremony completed, the administrator starts it again; --expires-in allows up to 7d"]
+    if attempt.purpose in {submission.SHARE_ROTATION, submission.NEW_GENERATION}:
+        hints.insert(
+            0, "if it may have completed, keep both files until a proof of quorum shows which is in force"
+        )
+    return "\n".join([*hints, f"mhsm security-domain {command}"])
 
 
 def describe_expiry(claims: Claims) -> str:

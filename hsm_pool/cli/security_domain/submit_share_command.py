@@ -288,8 +288,9 @@ def _report_progress(ceremony: security_domain_pb2.Ceremony, as_json: bool, next
                 warning = f"warning: key not tested with the new file: officer {officer}  {names[officer]}"
                 echo(warning.rstrip(), err=True)
             next_steps = (
-                "test those keys in a proof of quorum before you destroy the old file\n"
-                f"mhsm security-domain verify --output proof.json\n{next_steps}"
+                "those officers must check their shares before you destroy the old file\n"
+                "mhsm security-domain check-share --security-domain NEW-DOMAIN.json "
+                f"--officer-key OFFICER.key\n{next_steps}"
             )
     elif not ceremony.accepted:
         text = f"the old quorum is complete; the new file waits for {ceremony.required} new shares"

@@ -42,7 +42,9 @@ class TokenUri:
 
 
 def is_token_uri(value: object) -> bool:
-    return str(value).strip().lower().startswith(_SCHEME)
+    """A malformed URI with a PIN counts too, so that no error quotes it as a file name."""
+    text = str(value).strip().lower()
+    return text.startswith(_SCHEME) or "pin-value=" in text
 
 
 def reject_pin(text: str) -> None:

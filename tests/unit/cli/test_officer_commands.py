@@ -142,6 +142,7 @@ def test_an_officer_key_may_be_pkcs12(workspace: Workspace, options: str, passwo
         ("1.p12", "", "hunter2", "1.p12: the password does not open"),
         ("1.p12", "", "", "the first line of password is empty"),
         ("1.p12", "-nokeys", "passphrase", "must contain one private key, got 0"),
+        ("URL: pkcs11:token=card;pin-value=hunter2", "", "", "must not contain pin-value"),
         ("pkcs11:token=card?pin-value=hunter2", "", "", "must not contain pin-value"),
     ],
 )
