@@ -15,7 +15,6 @@ from hsm_pool.client.connection import Connection, PartitionConnection
 from hsm_pool.common import probes
 from hsm_pool.common.inner_channels import DIRECT
 from hsm_pool.common.probes import ConnectionFault
-from hsm_pool.node.provisioning import ports
 from hsm_pool.node.provisioning.machines import Machines
 
 PROXIED: Final = "it does not respond through the HTTP proxy; to bypass the proxy, set no_proxy"
@@ -42,6 +41,8 @@ def find_fault(connection: Connection, entry: PartitionConnection) -> Connection
 def describe(entry: PartitionConnection, fault: ConnectionFault) -> str:
     text = f"{entry.endpoint}: {fault.value}"
     if entry.is_here and fault is not ConnectionFault.LOOKUP_FAILED:
+        from hsm_pool.node.provisioning import ports  # only on Linux, where pools run
+
         # This alone is no error, because the address may be translated to this machine's.
         with suppress(OSError):
             address = socket.gethostbyname(entry.endpoint.rpartition(":")[0])

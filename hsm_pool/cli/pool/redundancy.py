@@ -216,7 +216,7 @@ def _client_port_problems(connection: Connection, serving: Sequence[int]) -> lis
     """Probe the ports for callers with tokens. Only the operator's host is expected to reach all of them."""
     if _is_one_machine(connection) or connection.is_machine_directory or not serving:
         return []
-    machines = {}
+    machines: dict[str, int] = {}
     for index in serving:
         entry = connection.partitions[index]
         machines |= dict.fromkeys(filter(None, [entry.token_endpoint, entry.rest_endpoint]), index)

@@ -24,7 +24,7 @@ def _watched_cgroups() -> dict[Path, int | None]:
     """Map each cgroup (v1 or v2) that may count this process's denials to its limit, if that is visible."""
     watched: dict[Path, int | None] = {}
     with suppress(OSError):
-        for line in _MEMBERSHIP.read_text().splitlines():
+        for line in _MEMBERSHIP.read_text("utf-8").splitlines():
             _, controllers, name = line.split(":", 2)
             if controllers not in {"", "pids"}:
                 continue
