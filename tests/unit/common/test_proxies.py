@@ -98,6 +98,7 @@ def connection(data_directory: Path, endpoint: str) -> Connection:
         is_machine_directory=False,
         server_name="",
         token_issuer={"issuer": f"https://{endpoint}"},
+        issuer_urls=[f"https://{endpoint}"],
     )
     return cast("Connection", found)
 
