@@ -22,7 +22,8 @@ from benchmarks.summaries import alternate
 _WORKER = Path(__file__).resolve().with_name("client_worker.py")
 _RATES = ("Pool signatures", "AsyncPool signatures", "Pool writes", "AsyncPool writes")
 _FAULTS = {"pause, ms": "SIGSTOP", "kill, ms": "SIGKILL"}
-_ROUNDS_PER_POOL = 8
+_ROUNDS_PER_POOL = 16
+"""A single round varies by about 15 %, three times the margin of the target."""
 _RATIO_MIN = 0.95
 _NOISE_MS = 10.0
 """The scheduling delay that a failover may add without counting as slower."""
@@ -41,8 +42,6 @@ class _Side:
             env={**os.environ, "PYTHONPATH": f"{tree}{os.pathsep}{tree / 'proto/gen'}"},
         )
         self._worker = stack.enter_context(worker)
-        for name in _RATES:  # warm up
-            self.measure(name)
 
     def measure(self, command: str) -> float:
         assert self._worker.stdout
@@ -91,6 +90,9 @@ def main() -> int:
                 now = _Side(stack, directory / f"now-{number}", _WORKER.parent.parent)
                 before = _Side(stack, directory / f"earlier-{number}", tree)
                 for name in _RATES:
+                    # Warm both up only now, because the first side has been idle while the second started.
+                    now.measure(name)
+                    before.measure(name)
                     samples[name] += alternate(
                         partial(now.measure, name), partial(before.measure, name), _ROUNDS_PER_POOL
                     )
