@@ -46,6 +46,7 @@ pytest_plugins = (
     "tests.support.crashes",
     "tests.support.pool_slots",
     "tests.support.progress",
+    "tests.support.resume",
     "tests.support.retries",
     "tests.support.temporary_data",
 )

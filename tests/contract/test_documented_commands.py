@@ -38,6 +38,7 @@ OF_OTHERS = {
     "--soak",
     "--shard",
     "--shuffle",
+    "--resume",
     "--keep-data",
     "--vectors",
     "--numprocesses",

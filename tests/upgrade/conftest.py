@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.selection import is_full
 from tests.upgrade.released import RELEASES, NoHistory, Program, Release, unpack
 from tests.upgrade.stored_pool import PoolKind, StoredPool
 
@@ -56,7 +57,8 @@ def created(
     pool = StoredPool(tmp_path_factory.mktemp("stored") / kind.seal)
     script = str(Path(__file__).with_name("make_content.py"))
     features = [name for name in ("vaults", "cloud", "documents") if getattr(kind.release, f"has_{name}")]
-    if any(item.get_closest_marker("full") for item in request.session.items if item.path == _STORED_POOLS):
+    tests = [item for item in request.session.items if item.path == _STORED_POOLS]
+    if is_full(request.config) or any(item.get_closest_marker("full") for item in tests):
         features.append("full")
     program_of(kind.release).python(script, str(pool.directory), kind.seal, *features)
     pool.hold_ports()
