@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -9,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.selection import is_full
+from tests.upgrade.pool_cache import cache_key, cached_pool
 from tests.upgrade.released import RELEASES, NoHistory, Program, Release, unpack
 from tests.upgrade.stored_pool import PoolKind, StoredPool
 
@@ -54,13 +56,23 @@ def created(
 ) -> Iterator[StoredPool]:
     """A pool that a release created, filled and stopped; the parameter is a PoolKind."""
     kind: PoolKind = request.param
-    pool = StoredPool(tmp_path_factory.mktemp("stored") / kind.seal)
+    directory = tmp_path_factory.mktemp("stored") / kind.seal
     script = str(Path(__file__).with_name("make_content.py"))
     features = [name for name in ("vaults", "cloud", "documents") if getattr(kind.release, f"has_{name}")]
     tests = [item for item in request.session.items if item.path == _STORED_POOLS]
     if is_full(request.config) or any(item.get_closest_marker("full") for item in tests):
         features.append("full")
-    program_of(kind.release).python(script, str(pool.directory), kind.seal, *features)
-    pool.hold_ports()
-    yield pool
-    pool.end()
+
+    def create(path: Path) -> None:
+        program_of(kind.release).python(script, str(path), kind.seal, *features)
+
+    with contextlib.ExitStack() as stack:
+        if cache := getattr(request.config, "cache", None):
+            archive = cache.mkdir("released-pools") / f"{cache_key([str(kind), *features])}.tgz"
+            directory = stack.enter_context(cached_pool(archive, directory, create))
+        else:
+            create(directory)
+        pool = StoredPool(directory)
+        pool.hold_ports()
+        yield pool
+        pool.end()

@@ -122,24 +122,27 @@ class StoredPool:
             saved.rename(self.data)
             self.up()
 
-    def hold_ports(self) -> None:
-        """Reserve the stopped pool's ports, so that other tests' pools do not pick them.
-
-        An old pool has no consecutive port range. The sockets are bound but do not listen, so the pool can
-        still start on these ports.
-        """
+    def ports(self) -> set[int]:
         ports: set[str] = set()
         for data in (self.data, *self.data.glob("hsms/*/"), *self.data.glob("regions/*/")):
             for pattern in ("nodes/*/*.json", "token-issuer/token-issuer.json", "cloud.json"):
                 for file in data.glob(pattern):
                     ports.update(re.findall(r'(?:127\.0\.0\.1:|"proxy_port": ?)(\d+)', file.read_text()))
             ports.update(file.read_text().strip() for file in data.glob("rest-port"))
-        for port in ports:
+        return set(map(int, ports))
+
+    def hold_ports(self) -> None:
+        """Reserve the stopped pool's ports, so that other tests' pools do not pick them.
+
+        An old pool has no consecutive port range. The sockets are bound but do not listen, so the pool can
+        still start on these ports.
+        """
+        for port in self.ports():
             holder = socket.socket()
             self._held.append(holder)
             holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             with contextlib.suppress(OSError):  # already reserved, or in use: `mhsm up` names the process
-                holder.bind(("127.0.0.1", int(port)))
+                holder.bind(("127.0.0.1", port))
 
     def end(self) -> None:
         """Stop the pool and release its ports."""
