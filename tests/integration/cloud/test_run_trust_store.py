@@ -21,6 +21,7 @@ CURL = (
 
 
 @needs_mounts
+@pytest.mark.shared_pool("testing", with_full=False)
 def test_as_root(testing_pool):
     before = SYSTEM_STORE.read_text()
     run = ("run", "--data-dir", str(testing_pool.directory))

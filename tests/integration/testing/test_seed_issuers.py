@@ -17,6 +17,7 @@ OTHER = "https://other.example"
 
 
 @pytest.mark.pool
+@pytest.mark.shared_pool("testing")
 def test_a_reset_restores_the_seeded_keys(testing_pool, tmp_path):
     def apply(url, key_id, **options):
         file = tmp_path / f"{key_id}.json"
