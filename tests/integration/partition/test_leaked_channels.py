@@ -33,7 +33,7 @@ def limited_pool(tmp_path, limit):
 @pytest.mark.parametrize(
     ("limit", "kind", "count"),
     [
-        ("hard", "plain", 5_000),
+        ("hard", "plain", 3_300),  # 1,100 for each partition, which exceeds its open files
         pytest.param("soft", "plain", 5_000, marks=pytest.mark.full),
         pytest.param("soft", "balanced", 5_000, marks=pytest.mark.full),
         pytest.param("hard", "balanced", 5_000, marks=pytest.mark.full),
