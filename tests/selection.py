@@ -184,10 +184,11 @@ def _is_named(item: pytest.Item) -> bool:
 @pytest.hookimpl(trylast=True)  # after pytest has sorted the tests by their fixtures' parameters
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     number, count = config.getoption("--shard") or (1, 1)
+    shards = _balance(_recorded_seconds(config), count) if count > 1 else {}
     selected, deselected = [], []
     for item in items:
         is_wanted = _in_tier(item) or _is_named(item)
-        runs = is_wanted and _shard_of(item, count) == number
+        runs = is_wanted and _shard_of(group_of(item), shards, count) == number
         (selected if runs else deselected).append(item)
     if deselected:
         config.hook.pytest_deselected(items=deselected)
@@ -250,9 +251,34 @@ def _pools_of(item: pytest.Item) -> int:
     return max((mark.kwargs.get("count", 1) for mark in item.iter_markers() if mark.name in _LONG), default=0)
 
 
-def _shard_of(item: pytest.Item, count: int) -> int:
-    """Return a test's shard, from 1 to ``count``. Adding a test moves no other test."""
-    return zlib.crc32(group_of(item).encode()) % count + 1
+def _recorded_seconds(config: pytest.Config) -> Counter[str]:
+    """Return the durations of this tier's groups, from lines that ``--slowest`` printed."""
+    tier = next(filter(config.getoption, _TIERS), "--rest").removeprefix("--")
+    path = config.rootpath / "tests/durations" / f"{tier}.txt"
+    seconds: Counter[str] = Counter()
+    if path.exists():
+        for line in path.read_text().splitlines():
+            duration, _, group = line.partition(" s  ")
+            seconds[group] += int(duration)
+    return seconds
+
+
+def _balance(seconds: Counter[str], count: int) -> dict[str, int]:
+    """Give each recorded group, longest first, to the shard that has the least work so far.
+
+    The result must not depend on the collected tests: machines with different packages must agree on it.
+    """
+    loads = dict.fromkeys(range(1, count + 1), 0)
+    shards = {}
+    for group, duration in seconds.most_common():
+        shards[group] = min(loads, key=loads.__getitem__)
+        loads[shards[group]] += duration
+    return shards
+
+
+def _shard_of(group: str, recorded: dict[str, int], count: int) -> int:
+    """Return a group's shard, from 1 to ``count``. Adding a test moves no other test."""
+    return recorded.get(group, zlib.crc32(group.encode()) % count + 1)
 
 
 def _has_own_pool(item: pytest.Item) -> bool:

@@ -8,7 +8,10 @@ concurrency:
 jobs:
   gate:
     uses: ./.github/workflows/suite.yaml
+    with:
+      shards: "[1, 2, 3]"
   newest-python:
     uses: ./.github/workflows/suite.yaml
     with:
       newest-python: true
+      shards: "[1, 2, 3]"

@@ -10,3 +10,5 @@ concurrency:
 jobs:
   gate:
     uses: ./.github/workflows/suite.yaml
+    with:
+      shards: "[1, 2, 3]"

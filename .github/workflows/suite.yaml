@@ -29,6 +29,8 @@ jobs:
         shard: ${{ fromJSON(inputs.shards) }}
     runs-on: ubuntu-24.04
     timeout-minutes: ${{ inputs.tier == '' && 90 || 180 }}
+    env:
+      SHARD: ${{ matrix.shard }}/${{ strategy.job-total }}
     container:
       image: debian:bookworm
       # The tests create namespaces, mount file systems and run a container engine. In a private cgroup namespace,
@@ -62,7 +64,7 @@ jobs:
           micromamba create --yes --override-channels --channel conda-forge --prefix /opt/python python=3.14
           echo PYTHON=/opt/python/bin/python >>"$GITHUB_ENV"
       - if: inputs.tier == '' && !inputs.coverage
-        run: .ci/run
+        run: .ci/run --shard "$SHARD" --slowest 1000
       - if: inputs.coverage
         run: ./scripts/coverage .ci/run --shuffle "$GITHUB_RUN_NUMBER"
       - if: inputs.coverage && !cancelled()
@@ -72,7 +74,6 @@ jobs:
           path: build/coverage
           if-no-files-found: error
       - if: inputs.tier != ''
-        run: ./scripts/test "$TIER" --shard "$SHARD" --slowest 30
+        run: ./scripts/test "$TIER" --shard "$SHARD" --slowest 1000
         env:
           TIER: ${{ inputs.tier }}
-          SHARD: ${{ matrix.shard }}/${{ strategy.job-total }}
