@@ -39,6 +39,7 @@ class _Watcher:
         self._device = Path(tempfile.gettempdir()).stat().st_dev
         self._reader = FailedThreads()
         self._failures: list[str] = []
+        self._own: set[str] = set()
         self._foreign: set[str] = set()
         self._directories: set[Path] = set()
         self._open_logs: dict[tuple[Path, int], int] = {}
@@ -78,15 +79,22 @@ class _Watcher:
     def _running_log_directories(self) -> set[Path]:
         process_ids = set(filter(str.isdecimal, os.listdir("/proc")))  # noqa: PTH208 - faster
         self._foreign &= process_ids
+        self._own &= process_ids
         found = set()
         for process_id in process_ids - self._foreign:
-            process = Path("/proc", process_id)
             with suppress(OSError):  # it has exited
-                if not self._tag.search((process / "limits").read_text()):
+                if process_id not in self._own and not self._tag.search(_read(process_id, "limits").decode()):
                     self._foreign.add(process_id)
-                elif settings := _SETTINGS.search((process / "cmdline").read_bytes()):
-                    found.add(_log_directory(process, Path(os.fsdecode(settings[1]))))
+                    continue
+                self._own.add(process_id)
+                if settings := _SETTINGS.search(_read(process_id, "cmdline")):
+                    found.add(_log_directory(Path("/proc", process_id), Path(os.fsdecode(settings[1]))))
         return found
+
+
+def _read(process_id: str, name: str) -> bytes:
+    with open(f"/proc/{process_id}/{name}", "rb", buffering=0) as file:  # noqa: PTH123 - faster
+        return file.read()
 
 
 def _log_directory(process: Path, settings: Path) -> Path:
