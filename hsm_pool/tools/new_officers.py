@@ -13,8 +13,8 @@ from typing import Final
 from cryptography.hazmat.primitives.asymmetric import rsa
 
 COUNT: Final = 3
-_RSA_BITS: Final = 3072
-"""The size of an officer's RSA key, which is the same as for ``mhsm officers create``."""
+_RSA_BITS: Final = 2048
+"""The minimum for an officer. The keys are stored unencrypted, so larger ones would only delay the start."""
 
 NewOfficers = list[Future[rsa.RSAPrivateKey]]
 
