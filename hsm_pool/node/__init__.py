@@ -1,6 +1,7 @@
 """Provisions and runs partitions from outside the trust boundary, without access to their keys.
 
 - ``provisioning/`` creates a pool's directories, certificates and settings.
+- ``supervisor_jobs/`` prepares a machine's pool, runs its processes and writes its connection file.
 - ``supervision/`` starts, isolates and restarts processes. Its ``agent`` runs a partition and an etcd member.
 - ``files/`` finds and repairs missing and damaged files in a data directory.
 - ``etcd/`` finds, installs and runs etcd.

@@ -14,9 +14,9 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/upgrade/test_stored_pools.py::test_the_current_version_starts_the_pool[9e5f157-attended]",),
         elsewhere=(
             (
-                "hsm_pool/node/supervisor.py",
-                'self._pool["attended"]',
-                'self._pool["needs_quorum"]',
+                "hsm_pool/node/supervisor_jobs/connection_file.py",
+                'pool.settings["attended"]',
+                'pool.settings["needs_quorum"]',
             ),
         ),
         fails_with="mhsm up .*KeyError: .*needs_quorum",

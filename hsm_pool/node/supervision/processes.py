@@ -7,7 +7,7 @@ import shutil
 import signal
 import subprocess
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import pairwise
@@ -140,6 +140,7 @@ class Child:
         rest_socket: An open socket that the child inherits. The child finds its file descriptor number in the
             REST_SOCKET environment variable.
         descriptors: Other open files that it inherits.
+        variables: Additions to its minimal environment.
     """
 
     name: str
@@ -150,6 +151,7 @@ class Child:
     run_as: RunAs | None = None
     rest_socket: int | None = None
     descriptors: tuple[int, ...] = ()
+    variables: Mapping[str, str] = field(default_factory=dict)
     process: subprocess.Popen[bytes] | None = None
     started_at: float = 0.0
     failures: int = 0
@@ -179,7 +181,7 @@ class Child:
 
     def _start(self) -> None:
         output = self._open_log()
-        environment = minimal_environment()
+        environment = {**minimal_environment(), **self.variables}
         inherited: tuple[int, ...] = ()
         if self.rest_socket is not None:
             environment[REST_SOCKET], inherited = str(self.rest_socket), (self.rest_socket,)

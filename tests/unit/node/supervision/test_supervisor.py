@@ -4,20 +4,23 @@ from __future__ import annotations
 
 import json
 import os
-import selectors
 import signal
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest import mock
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from hsm_pool.node.supervision.processes import Child
-from hsm_pool.node.supervision.start_order import StartOrder
-from hsm_pool.node.supervisor import Supervisor, parse_agent_report
+from hsm_pool.node.supervisor import Supervisor
+from hsm_pool.node.supervisor_jobs import connection_file
+from hsm_pool.node.supervisor_jobs.agent_process import AgentProcess, parse_agent_report
+from hsm_pool.node.supervisor_jobs.controller_process import ControllerProcess
+from hsm_pool.node.supervisor_jobs.pool_processes import PoolProcesses
 
 
 def line(**changes: Any) -> bytes:
@@ -63,65 +66,55 @@ def test_arbitrary_bytes_raise_value_error(report: bytes) -> None:
         parse_agent_report(report)
 
 
-def test_partial_output_of_a_child_that_exits_between_polls_is_discarded(tmp_path: Path) -> None:
-    """Otherwise the next child's output would be appended to it, and a stale PID would remain."""
-    looks = iter([None, 0, 0, 0])
-    rounds = iter([False, False, True])
+def empty_pool(directory: Path) -> Any:
+    """Return a prepared pool that has no processes."""
+    absent = dict.fromkeys(("issuer", "key_fetcher_command", "cloud", "shared_port"))
+    return SimpleNamespace(directory=directory, indexes=[], **absent)
+
+
+@pytest.fixture
+def signals() -> Iterator[Any]:
+    """A signal pipe that is readable, and that stops the supervisor after one iteration."""
     reader, writer = os.pipe()
     os.write(writer, b"x")
-
-    class Signals:
-        drain = staticmethod(lambda: None)
-
-        def __init__(self) -> None:
-            self.reader = reader
-
-        @property
-        def stopping(self) -> bool:
-            return next(rounds)
-
-    child = Child("node-agent-0", ["true"], None, (60.0, 60.0), start_at=None)
-    with (tmp_path / "said").open("wb+") as output:
-        child.process = SimpleNamespace(pid=4711, stdout=output, poll=lambda: next(looks))  # type: ignore[assignment]
-        supervisor = Supervisor.__new__(Supervisor)
-        supervisor.__dict__ |= {
-            "_directory": tmp_path,
-            "_directory_status": tmp_path.stat(),
-            "_agents": [child],
-            "_reports": [parse_agent_report(line())],
-            "_cloud_process": [],
-            "_cloud": None,
-            "_region_stopped": False,
-            "_is_extension": True,
-            "_key_fetcher": [],
-            "_controller": None,
-            "_buffers": {output.fileno(): line()[:20]},
-            "_shared_port": None,
-            "_start_order": StartOrder(),
-            "_signals": Signals(),
-            "_selector": selectors.DefaultSelector(),
-            "_write_connection": lambda: True,
-        }
-        supervisor.run()
+    pipe = SimpleNamespace(reader=reader, stopping=False, drain=lambda: setattr(pipe, "stopping", True))
+    yield pipe
+    os.close(reader)
     os.close(writer)
-    assert child.process is None
-    assert (supervisor._reports[0].process_ids, supervisor._buffers) == ({}, {})
 
 
-def test_the_process_id_of_a_controller_that_has_exited_is_cleared() -> None:
-    supervisor = Supervisor.__new__(Supervisor)
-    supervisor._controller = Child("fabric-controller", ["true"], None, (60.0, 60.0))
-    supervisor._controller_process_id = 4711
-    supervisor._forget(supervisor._controller)
-    assert supervisor._controller_process_id is None
+def exiting_child(*exit_codes: int | None) -> Child:
+    process: Any = SimpleNamespace(pid=4711, stdout=None, poll=iter(exit_codes).__next__)
+    return Child("child", ["true"], None, (60.0, 60.0), process=process, start_at=None)
+
+
+def test_partial_output_of_a_child_that_exits_between_polls_is_discarded(tmp_path: Path, signals) -> None:
+    """Otherwise the next child's output would be appended to it, and a stale PID would remain."""
+    agent = AgentProcess(0, tmp_path, exiting_child(None, 0, 0))
+    agent.receive(line() + b"\n" + line()[:20])
+    processes = PoolProcesses(empty_pool(tmp_path), signals, region_stopped=False)
+    processes.agents.append(agent)
+    assert not processes.supervise()
+    assert processes.supervise()
+    assert agent.child.process is None
+    assert agent.report.process_ids == {}
+    agent.receive(line() + b"\n")
+    assert agent.report == parse_agent_report(line())
+
+
+def test_the_process_id_of_a_controller_that_has_exited_is_cleared(tmp_path: Path, signals) -> None:
+    processes = PoolProcesses(empty_pool(tmp_path), signals, region_stopped=False)
+    processes.controller = ControllerProcess(exiting_child(0, 0), "", resolves_names=False)
+    processes.controller.process_id = 4711
+    processes.supervise()
+    assert processes.controller.process_id is None
 
 
 def test_a_delayed_controller_is_due_after_the_signal_and_only_once() -> None:
-    supervisor = Supervisor.__new__(Supervisor)
-    controller = supervisor._controller = Child("fabric-controller", ["true"], None, (60.0, 60.0))
+    controller = Child("fabric-controller", ["true"], None, (60.0, 60.0))
     before = signal.getsignal(signal.SIGUSR1)
     try:
-        supervisor.delay_controller()
+        ControllerProcess(controller, "", resolves_names=False).delay()
         assert not controller.due()
         signal.raise_signal(signal.SIGUSR1)
         assert controller.due()
@@ -133,38 +126,17 @@ def test_a_delayed_controller_is_due_after_the_signal_and_only_once() -> None:
         controller.kill()
 
 
-def run_once(directory: Path, change: Callable[[], object]) -> int:
+def run_once(directory: Path, signals: Any, change: Callable[[], object]) -> int:
     """Run one round of a supervisor that has no children, after a change to its files."""
-    stopping = iter([False, True])
-    reader, writer = os.pipe()
-    os.write(writer, b"x")
-    signals = type("Signals", (), {"stopping": property(lambda _: next(stopping)), "drain": lambda _: None})()
-    signals.reader = reader
-    supervisor = Supervisor.__new__(Supervisor)
-    supervisor.__dict__ |= {
-        "_directory": directory,
-        "_directory_status": directory.stat(),
-        "_children": list,
-        "_cloud": None,
-        "_region_stopped": False,
-        "_is_extension": True,
-        "_shared_port": None,
-        "_start_order": StartOrder(),
-        "_signals": signals,
-        "_selector": selectors.DefaultSelector(),
-        "_write_connection": lambda: True,
-    }
+    supervisor = Supervisor(empty_pool(directory), signals)
     change()
-    try:
+    with mock.patch.object(connection_file, "write"):
         return supervisor.run()
-    finally:
-        os.close(reader)
-        os.close(writer)
 
 
 @pytest.mark.parametrize("is_replaced", [False, True])
 def test_the_supervisor_stops_with_one_line_if_its_directory_is_moved(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], is_replaced: bool
+    tmp_path: Path, signals, capsys: pytest.CaptureFixture[str], is_replaced: bool
 ) -> None:
     def move() -> None:
         pool.rename(tmp_path / "moved")
@@ -174,13 +146,13 @@ def test_the_supervisor_stops_with_one_line_if_its_directory_is_moved(
 
     pool = tmp_path / "pool"
     pool.mkdir()
-    assert run_once(pool, move) == 1
+    assert run_once(pool, signals, move) == 1
     assert "moved or removed" in json.loads(capsys.readouterr().err)["event"]
     assert (pool / "connection.json").exists() is is_replaced  # it belongs to another pool
 
 
-def test_the_supervisor_rotates_its_own_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_supervisor_rotates_its_own_log(tmp_path: Path, signals, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("hsm_pool.node.supervision.processes._LOG_BYTES_MAX", 4)
-    assert run_once(tmp_path, lambda: (tmp_path / "supervisor.log").write_text("full")) == 0
+    assert run_once(tmp_path, signals, lambda: (tmp_path / "supervisor.log").write_text("full")) == 0
     logs = {file.name: file.read_text() for file in tmp_path.iterdir()}
     assert logs == {"supervisor.log": "", "supervisor.1.log": "full"}

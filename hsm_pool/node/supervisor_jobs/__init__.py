@@ -1,0 +1,1 @@
+"""The jobs of :mod:`hsm_pool.node.supervisor`, one in each module."""
