@@ -15,6 +15,7 @@ from hsm_pool.common import open_files
 from hsm_pool.common import settings as settings_module
 from hsm_pool.common.settings import NodeSettings, PartitionSettings
 from hsm_pool.node.etcd import store_member
+from hsm_pool.node.forking import spares
 from hsm_pool.node.supervision import agent, processes
 from hsm_pool.node.supervision.ownership import NodeUsers
 from hsm_pool.partition.sandbox import confinement, hardening, system_calls
@@ -41,7 +42,9 @@ def main() -> int:
     hardening.filter_system_calls(system_calls.NODE_AGENT)
     partition = settings_module.load(PartitionSettings, Path(settings.partition_settings_file))
     held = confinement.confine_agent(settings, partition)
-    agent.run(settings, lambda: agent.partition_command(settings), users, held, partition.store.endpoints[1:])
+    spare = spares.fork()  # inside the sandbox, and before the agent reads its key or starts a thread
+    other_members = partition.store.endpoints[1:]
+    agent.run(settings, lambda: agent.partition_command(settings), users, held, other_members, spare)
     return 0
 
 

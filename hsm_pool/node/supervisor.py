@@ -16,22 +16,18 @@ import fcntl
 import os
 import sys
 import time
+from collections.abc import Sequence
 from pathlib import Path
 
 from hsm_pool.client import region_files
 from hsm_pool.client.connection import SUPERVISOR_LOCK
-from hsm_pool.client.data_directory import (
-    DirectoryRefused,
-    record_version,
-)
+from hsm_pool.client.data_directory import DirectoryRefused, record_version
 from hsm_pool.common import logs
 from hsm_pool.common.atomic_write import remove_durably
 from hsm_pool.node.files import inventory
+from hsm_pool.node.forking.spares import Spare
 from hsm_pool.node.supervision import region_state
-from hsm_pool.node.supervision.processes import (
-    SignalPipe,
-    rotate_log_if_full,
-)
+from hsm_pool.node.supervision.processes import SignalPipe, drop_relative_import_paths, rotate_log_if_full
 from hsm_pool.node.supervisor_jobs import connection_file
 from hsm_pool.node.supervisor_jobs.file_maintenance import FileMaintenance
 from hsm_pool.node.supervisor_jobs.pool_processes import PoolProcesses
@@ -56,10 +52,10 @@ class Supervisor:
         self._files = FileMaintenance(pool.directory)
         self._processes = PoolProcesses(pool, signals, region_stopped=self._must_stop_region())
 
-    def start(self, *, delay_controller: bool) -> None:
+    def start(self, spares: Sequence[Spare], *, delay_controller: bool) -> None:
         record_version(self._directory)
         self._files.update_policy_directory()
-        self._processes.start()
+        self._processes.start(spares)
         inventory.record(self._directory)
         if delay_controller and self._processes.controller:
             self._processes.controller.delay()
@@ -134,21 +130,19 @@ def _lock(directory: Path) -> None:
     os.write(lock, str(os.getpid()).encode())
 
 
-def main() -> int:
+def main(spares: Sequence[Spare] = ()) -> int:
     """Run the supervisor, or exit if the pool already has one."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--data-dir", type=Path, required=True)
     parser.add_argument("--delay-controller", action="store_true", help="Start the controller on SIGUSR1.")
     arguments = parser.parse_args()
     directory = arguments.data_dir.absolute()
-    # The sandboxes allow reading PYTHONPATH, and the processes run in "/", so "." would expose every file.
-    if import_path := list(filter(os.path.isabs, os.environ.pop("PYTHONPATH", "").split(os.pathsep))):
-        os.environ["PYTHONPATH"] = os.pathsep.join(import_path)
+    drop_relative_import_paths(os.environ)
     try:
         _lock(directory)
         os.umask(0o022)  # private files are created with explicit modes
         supervisor = Supervisor(prepare(directory), SignalPipe())
-        supervisor.start(delay_controller=arguments.delay_controller)
+        supervisor.start(spares, delay_controller=arguments.delay_controller)
     except OSError as error:  # mhsm up shows the last line
         sys.exit(f"supervisor: {error.filename or directory}: {error.strerror}")
     except (ValueError, DirectoryRefused) as error:

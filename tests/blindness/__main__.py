@@ -1,4 +1,4 @@
-"""Prove that the fabric controller is blind: ``./scripts/prove-blind [--json] [--quick]``."""
+"""Prove that the fabric controller is blind: ``./scripts/prove-blind [--json] [--quick] [--forked]``."""
 
 from __future__ import annotations
 
@@ -111,12 +111,13 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="prove-blind", description="Prove that the controller is blind.")
     parser.add_argument("--json", action="store_true", help="print the JSON object only")
     parser.add_argument("--quick", action="store_true", help=f"without {_OMITTED_BY_QUICK}")
+    parser.add_argument("--forked", action="store_true", help="check a testing pool, which starts from forks")
     arguments = parser.parse_args()
     os.environ["PATH"] = f"{os.environ['PATH']}{os.pathsep}{ROOT / '.etcd'}"
     progress = _Progress(quiet=arguments.json)
     result, caught, not_seen = Result(), 0, False
     with tempfile.TemporaryDirectory(prefix="mhsm-blind-") as temporary:
-        proof = Proof(Path(temporary) / "proof", progress.say)
+        proof = Proof(Path(temporary) / "proof", progress.say, forked=arguments.forked)
         try:
             result = proof.short(controlled=True) if arguments.quick else proof.full()
             caught, not_seen = mutants.check_all(progress.say)

@@ -65,9 +65,11 @@ class Proof:
     Args:
         directory: Holds the pool, the recordings and the officers' files.
         say: Reports progress.
+        forked: Create a testing pool, whose partitions start as forks.
     """
 
-    def __init__(self, directory: Path, say: Callable[[str], None]) -> None:
+    def __init__(self, directory: Path, say: Callable[[str], None], *, forked: bool = False) -> None:
+        self._forked = forked
         self._directory, self._say = directory, say
         self._result = Result()
         directory.mkdir(mode=0o700)
@@ -91,7 +93,7 @@ class Proof:
 
     def _run(self, *, full: bool, controlled: bool) -> Result:
         with recording.recorded(self._directory / "recordings") as recordings:
-            pool = RunningPool(self._directory / "pool")
+            pool = RunningPool(self._directory / "pool", options=("--testing",) if self._forked else ())
             try:
                 self._say("an attended pool runs; what the controller receives is recorded")
                 self._prove(pool, recordings, full=full, controlled=controlled)
@@ -109,6 +111,8 @@ class Proof:
         scanner = planted.scanner()
         result.secrets, result.forms = len(scanner.names), len(planted.pieces())
         result.tested = facts(pool)
+        if self._forked and not result.tested["partitions_forked"]:
+            raise NothingProved("the partitions did not start as forks")
         result.secrets_by_kind = by_kind(scanner.names)
         result.forms_by_kind = by_kind(name for name, _, _ in planted.pieces())
         self._say(f"planted and learned {result.secrets} secrets, looked for in {result.forms} forms")

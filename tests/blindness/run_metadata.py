@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from hsm_pool.partition.attestation.evidence import measurement
+from tests.support.process_attributes import is_fork
 from tests.support.running_pool import ROOT, RunningPool, mhsm
 
 _KINDS = (
@@ -54,6 +55,7 @@ def facts(pool: RunningPool) -> dict[str, Any]:
         "controller_made_readable_by_the_recorder": os.geteuid() != 0,
         "fabric_controller": status["fabric_controller"],
         "users_separated": status["users"]["separated"],
+        "partitions_forked": all(is_fork(row["process_ids"]["partition"]) for row in status["partitions"]),
         "seed": None,
     }
 
@@ -71,6 +73,7 @@ def format_facts(found: dict[str, Any]) -> list[str]:
         f"  controller's code sha256 {found['controller_code_sha256']}, pool {found['pool_id']}",
         f"  Linux {found['kernel']}, Python {found['python']}, run by {runner}",
         f"  controller: {sandbox}, {measures}, {user}{readable}",
+        f"  the partitions started as {'forks' if found['partitions_forked'] else 'new interpreters'}",
         "  the kernel generates new secrets in each run, so no seed can reproduce a run",
     ]
 

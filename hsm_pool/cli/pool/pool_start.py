@@ -6,7 +6,6 @@ import os
 import shutil
 import signal
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
@@ -14,6 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from hsm_pool.cli.pool import bytecode, outage, start_failures
+from hsm_pool.cli.pool.supervisor_launcher import SupervisorLauncher, make_paths_absolute
 from hsm_pool.client import region_files
 from hsm_pool.client.command_failures import STILL_STARTING
 from hsm_pool.client.connection import NoConnection, PoolElsewhere, load_connection
@@ -78,7 +78,9 @@ class PoolStart:
         attached: bool = False,
         delay_controller: bool = False,
         timeout_seconds: int = START_SECONDS_DEFAULT,
+        launcher: SupervisorLauncher | None = None,
     ) -> None:
+        self._launcher = launcher or SupervisorLauncher(directory, timeout_seconds)
         self.attached = attached
         self._delay_controller = delay_controller
         self._timeout_seconds = timeout_seconds
@@ -108,7 +110,7 @@ class PoolStart:
             self._check_not_attached()
             return
         check_disk_space(self._directory, _STORED_POOL_BYTES)
-        _make_paths_absolute()
+        make_paths_absolute()
         bytecode.ensure_compiled(self.on_progress)
         self._await_ports()
         with defer_signals():  # otherwise an interruption could leave an untracked process
@@ -119,27 +121,8 @@ class PoolStart:
             log = os.open(self._directory / "supervisor.log", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
             try:
                 self._log_size = os.fstat(log).st_size
-                module = "hsm_pool.node.supervisor"
-                command = [sys.executable, "-m", module, "--data-dir", str(self._directory)]
-                if self._delay_controller:
-                    command.append("--delay-controller")
-                if self.attached:
-                    from hsm_pool.node.supervision import processes  # slow to import
-
-                    command = processes.with_parent_death_signal(command)
-                variables = dict(os.environ)
-                variables["MHSM_START_TIMEOUT"] = str(self._timeout_seconds)  # extends a patch's limits too
-                if ca_file := variables.get("SSL_CERT_FILE"):  # the supervisor has another working directory
-                    variables["SSL_CERT_FILE"] = str(Path(ca_file).absolute())
-                self._process = subprocess.Popen(
-                    command,
-                    env=variables,
-                    stdin=subprocess.DEVNULL,
-                    stdout=log,
-                    stderr=log,
-                    start_new_session=True,
-                    cwd="/",
-                )
+                options = ["--delay-controller"] if self._delay_controller else []
+                self._process = self._launcher.start(options, log, attached=self.attached)
             finally:
                 os.close(log)
 
@@ -378,17 +361,6 @@ class PoolStart:
             raise self._with_way_back(NotStarted(why, start_failures.hardening_hint(connection, why)))
         self.failed_node = failed[0]
         self.node_failure = why
-
-
-def _make_paths_absolute() -> None:
-    """Let Python find its libraries from the working directory of the pool's processes too."""
-    for name in ("LD_LIBRARY_PATH", "PYTHONHOME"):
-        if value := os.environ.get(name):
-            os.environ[name] = os.pathsep.join(
-                # The loader expands tokens such as $ORIGIN.
-                entry if not entry or entry.startswith("$") else str(Path(entry).absolute())
-                for entry in value.split(os.pathsep)
-            )
 
 
 def check_disk_space(directory: Path, needed_bytes: int) -> None:

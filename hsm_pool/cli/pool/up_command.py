@@ -41,6 +41,7 @@ from hsm_pool.cli.pool import (
     task_limit,
     up_options,
 )
+from hsm_pool.cli.pool.supervisor_launcher import SupervisorLauncher
 from hsm_pool.cli.pool.up_options import SECRET_VARIABLE, CloudOptions, PaymentOptions, PoolOptions
 from hsm_pool.client import data_directory, development_client, region_files
 from hsm_pool.client.connection import load_connection
@@ -115,9 +116,13 @@ def up(
     hardening_option.apply(directory, disable_hardening)
     with interruptible(), task_limit.explained(), ExitStack() as stack:
         is_new = not data_directory.is_pool(directory)
+        launcher = SupervisorLauncher(directory, start_timeout)
+        may_fork = is_new and (activate or pool.testing) and not foreground
+        stack.enter_context(launcher.preloading() if may_fork else nullcontext())
         generated = _generate_officers() if is_new and activate else None
         created = is_new and _create_pool(directory, pool)
         if not created:
+            launcher.discard_template()
             cloud_options.refuse_hosted(directory)
             pool_settings.store_options(directory, pool, up_options.given(context, pool))
         pool_settings.store_cloud_options(directory, cloud_changes)
@@ -132,6 +137,7 @@ def up(
             attached=foreground,
             delay_controller=generated is not None,
             timeout_seconds=start_timeout,
+            launcher=launcher,
         )
         if not start.joined:
             prerequisites.check_stored_pool(directory)

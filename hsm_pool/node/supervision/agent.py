@@ -23,6 +23,7 @@ from hsm_pool.common.settings import REST_SOCKET, NodeSettings, StoreMemberSetti
 from hsm_pool.errors import FirmwareRefused
 from hsm_pool.node.etcd import store_member
 from hsm_pool.node.etcd.store_disk import StoreDisk
+from hsm_pool.node.forking.spares import Spare
 from hsm_pool.node.supervision import ownership
 from hsm_pool.node.supervision import partition_admission as admission
 from hsm_pool.node.supervision.disk_watch import DiskWatch, query_membership
@@ -110,6 +111,7 @@ def run(
     users: NodeUsers | None = None,
     held: HeldFiles | None = None,
     other_members: Sequence[str] = (),
+    spare: Spare | None = None,
 ) -> None:
     """Start and supervise the node's partition and etcd member. Call this from the main thread.
 
@@ -117,7 +119,8 @@ def run(
 
     ``command`` is called before each start of the partition. ``users`` is None for the current user. ``held``
     has the files that this process's Landlock rules refer to, and is None if it is not confined.
-    ``other_members`` has the client endpoints of the other nodes' etcd members.
+    ``other_members`` has the client endpoints of the other nodes' etcd members. ``spare`` is for the
+    partition's first start.
     """
     restart = RestartPolicy(settings, held)
     signals = SignalPipe()
@@ -131,6 +134,7 @@ def run(
         _PARTITION_BACKOFF_SECONDS,
         run_as=users.partition_runs_as if users else None,
         rest_socket=int(inherited) if inherited else None,
+        spare=spare,
     )
     children = [partition]
     member: Child | None = None

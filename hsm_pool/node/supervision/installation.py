@@ -36,9 +36,7 @@ def export_paths(etcd: str) -> None:
     """Find the paths, and pass them to this process's children. ``etcd`` is "" for an external store."""
     if process_environment.INSTALLATION_PATHS in os.environ:
         return  # the first pool's supervisor found them, before its mounts hid anything
-    packages = landlock.python_directories(*confinement.PACKAGES, "fabric_controller")
-    usual = [*confinement.SYSTEM_LIBRARIES, Path(sys.prefix, "lib"), Path(sys.base_prefix, "lib"), *packages]
-    usual.append(Path(sys.executable))
+    usual = usual_paths()
     paths = set()
     # The trial takes seconds, so it runs only if a sample of the files is in an unusual place.
     if sample := _outside(usual, _sample()):
@@ -57,6 +55,19 @@ def export_paths(etcd: str) -> None:
     # A name with the separator would be read back as two other paths.
     names = sorted(str(path) for path in found if os.pathsep not in str(path))
     os.environ[process_environment.INSTALLATION_PATHS] = os.pathsep.join(names)
+
+
+def usual_paths() -> list[Path]:
+    """Return the code that the sandboxes always allow. It includes the libraries imported so far."""
+    packages = landlock.python_directories(*confinement.PACKAGES, "fabric_controller")
+    usual = [*confinement.SYSTEM_LIBRARIES, Path(sys.prefix, "lib"), Path(sys.base_prefix, "lib"), *packages]
+    usual.append(Path(sys.executable))
+    return usual
+
+
+def is_unusual() -> bool:
+    """Return whether a sample of Python's libraries and packages is outside :func:`usual_paths`."""
+    return bool(_outside(usual_paths(), _sample()))
 
 
 def paths_to_mount() -> list[Path]:

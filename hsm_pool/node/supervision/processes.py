@@ -7,7 +7,7 @@ import shutil
 import signal
 import subprocess
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, MutableMapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import pairwise
@@ -16,6 +16,8 @@ from pathlib import Path
 from hsm_pool.common import logs, process_environment
 from hsm_pool.common.regular_files import open_own_file
 from hsm_pool.common.settings import REST_SOCKET
+from hsm_pool.node.forking.launch import Launch
+from hsm_pool.node.forking.spares import Spare
 from hsm_pool.node.supervision import pidfd
 
 HIDDEN = "?"
@@ -77,6 +79,12 @@ def minimal_environment() -> dict[str, str]:
         "GOMAXPROCS": "1",
     }
     return defaults | process_environment.inherited(*inherited)
+
+
+def drop_relative_import_paths(variables: MutableMapping[str, str]) -> None:
+    """The sandboxes allow reading PYTHONPATH, and the processes run in "/", so "." would expose all files."""
+    if import_path := list(filter(os.path.isabs, variables.pop("PYTHONPATH", "").split(os.pathsep))):
+        variables["PYTHONPATH"] = os.pathsep.join(import_path)
 
 
 def use_batch_scheduling() -> None:
@@ -141,6 +149,7 @@ class Child:
             REST_SOCKET environment variable.
         descriptors: Other open files that it inherits.
         variables: Additions to its minimal environment.
+        spare: A fork to use instead of a new interpreter, for the first start only.
     """
 
     name: str
@@ -152,7 +161,8 @@ class Child:
     rest_socket: int | None = None
     descriptors: tuple[int, ...] = ()
     variables: Mapping[str, str] = field(default_factory=dict)
-    process: subprocess.Popen[bytes] | None = None
+    spare: Spare | None = None
+    process: subprocess.Popen[bytes] | Spare | None = None
     started_at: float = 0.0
     failures: int = 0
     """The number of consecutive exits that came soon after a start."""
@@ -172,32 +182,61 @@ class Child:
             self._start()
         except OSError as error:
             _log.warning("cannot start process", name=self.name, reason=error.strerror, file=error.filename)
+            self._discard_spare()
             self._schedule_restart()
 
     def skip_start(self) -> None:
         """Count a start as failed without attempting it, and schedule a retry."""
         self.started_at = time.monotonic()
+        self._discard_spare()
         self._schedule_restart()
 
     def _start(self) -> None:
         output = self._open_log()
         environment = {**minimal_environment(), **self.variables}
-        inherited: tuple[int, ...] = ()
+        inherited = self.descriptors
         if self.rest_socket is not None:
-            environment[REST_SOCKET], inherited = str(self.rest_socket), (self.rest_socket,)
+            environment[REST_SOCKET] = str(self.rest_socket)
+            inherited += (self.rest_socket,)
         try:
-            self.process = subprocess.Popen(
+            self.process = self._run_in_spare(environment, output, inherited) or subprocess.Popen(
                 bound_to_parent(self.command, self.run_as),
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE if self.pipe_output else output,
                 stderr=output,
                 env=environment,
-                pass_fds=(*inherited, *self.descriptors),
+                pass_fds=inherited,
                 cwd="/",
             )
         finally:
             if output is not None:
                 os.close(output)
+
+    def _run_in_spare(
+        self, environment: dict[str, str], log: int | None, inherited: Sequence[int]
+    ) -> Spare | None:
+        spare = self.spare
+        if spare is None:
+            return None
+        request = Launch(self.command, environment)
+        if self.run_as:
+            request = Launch(self.command, environment, self.run_as.user_id, self.run_as.capabilities)
+        descriptors = {number: number for number in (1, 2, *inherited)}
+        if log is not None:
+            descriptors |= {1: log, 2: log}
+        try:
+            spare.run(request, descriptors, pipe_output=self.pipe_output)
+        except OSError as error:
+            _log.warning("using a new interpreter", name=self.name, reason=str(error))
+            self._discard_spare()
+            return None
+        self.spare = None
+        return spare
+
+    def _discard_spare(self) -> None:
+        if self.spare:
+            self.spare.discard()
+            self.spare = None
 
     def reap(self) -> bool:
         """Return whether the process has exited since the last call. If it has, schedule its restart."""
@@ -226,6 +265,7 @@ class Child:
 
     def kill(self) -> None:
         """Kill the process. It is then reaped and restarted as after any other failure."""
+        self._discard_spare()
         if self.process:
             self.process.kill()
             self.process.wait()
@@ -237,6 +277,7 @@ class Child:
         Its earlier exits are forgotten, so that they do not count against a replacement.
         """
         self.failures = 0
+        self._discard_spare()
         if self.process is None:
             return
         self.process.terminate()

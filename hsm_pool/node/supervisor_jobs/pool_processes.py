@@ -5,20 +5,17 @@ from __future__ import annotations
 import os
 import selectors
 import time
+from collections.abc import Sequence
 from contextlib import suppress
 
 from hsm_pool import limits
 from hsm_pool.common import logs
 from hsm_pool.node.etcd import store_member
 from hsm_pool.node.files import damage
+from hsm_pool.node.forking.spares import Spare
 from hsm_pool.node.supervision import users as users_module
 from hsm_pool.node.supervision.bind_mounts import PathNotReachable, refresh_mounts
-from hsm_pool.node.supervision.processes import (
-    Child,
-    SignalPipe,
-    is_running,
-    next_wait_seconds,
-)
+from hsm_pool.node.supervision.processes import Child, SignalPipe, is_running, next_wait_seconds
 from hsm_pool.node.supervision.shared_port import CHECK_SECONDS
 from hsm_pool.node.supervision.start_order import StartOrder
 from hsm_pool.node.supervisor_jobs import child_commands
@@ -53,8 +50,9 @@ class PoolProcesses:
         self._selector = selectors.DefaultSelector()
         self._selector.register(signals.reader, selectors.EVENT_READ)
 
-    def start(self) -> None:
+    def start(self, spares: Sequence[Spare]) -> None:
         """Start all children, except the fabric controller and node agents that must wait."""
+        self._assign_spares(spares)
         self._order_agents()
         for child in self._children():
             if child.due():
@@ -128,6 +126,16 @@ class PoolProcesses:
     def resume_region(self) -> None:
         self.region_stopped = False
         self._order_agents()
+
+    def _assign_spares(self, spares: Sequence[Spare]) -> None:
+        """The controller never gets a spare, because it must share no memory with a partition (G5)."""
+        children = [] if self.region_stopped else [agent.child for agent in self.agents]
+        if self.cloud_process:
+            children.append(self.cloud_process)
+        for child, spare in zip(children, spares, strict=False):
+            child.spare = spare
+        for spare in spares[len(children) :]:
+            spare.discard()
 
     def _order_agents(self) -> None:
         if self._pool.partitions[0].store.member_peer_urls:

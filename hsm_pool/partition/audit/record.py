@@ -14,7 +14,7 @@ import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from functools import lru_cache
+from functools import cache, lru_cache
 from typing import Any, Final, NamedTuple
 
 import orjson
@@ -54,7 +54,6 @@ BAD_REQUESTS: Final = {
 
 _PARAMETERS: Final = re.compile(r"[=%&?].*", re.DOTALL)
 
-_process = os.urandom(8).hex()
 _numbers = itertools.count(1)
 
 
@@ -73,7 +72,13 @@ def http_status(code: str, reason: str, *, in_vault: bool, operation: str) -> in
 
 def correlation_id() -> str:
     """Return a unique id for a request, as 32 hexadecimal digits."""
-    return f"{_process}{next(_numbers):016x}"
+    return f"{_process_prefix()}{next(_numbers):016x}"
+
+
+@cache
+def _process_prefix() -> str:
+    """Not generated on import, because partitions can be forks of one process."""
+    return os.urandom(8).hex()
 
 
 def _without_parameters(path: str) -> str:

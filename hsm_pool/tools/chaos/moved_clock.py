@@ -9,6 +9,7 @@ are not affected and keep using real time.
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 import re
 import shutil
@@ -66,15 +67,20 @@ def moved_clock(directory: Path) -> Iterator[MovedClock]:
             os.environ["PYTHONPATH"] = before
 
 
+@functools.cache
+def _offset_files(command: str) -> list[Path]:
+    match = _PARTITION.search(command)
+    return [_OWN / "all", *([_OWN / f"partition-{match[1]}"] if match else [])]
+
+
 def install() -> None:
     """Replace ``time.time_ns`` in this process with a version that adds the configured offsets."""
     real = time.time_ns
-    match = _PARTITION.search(" ".join(sys.orig_argv))
-    files = [_OWN / "all", *([_OWN / f"partition-{match[1]}"] if match else [])]
 
     def moved() -> int:
         ahead = 0
-        for file in files:
+        # A forked partition gets its command line after this module was loaded.
+        for file in _offset_files(" ".join(sys.orig_argv)):
             with contextlib.suppress(OSError, ValueError):
                 ahead += int(file.read_text())
         return real() + ahead * 1_000_000

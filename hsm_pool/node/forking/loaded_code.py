@@ -1,0 +1,37 @@
+"""Detects that a new interpreter would not load the code that a template has loaded."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+
+
+class LoadedCode:
+    """A snapshot of the import path and of some packages' files. Create it before importing the packages."""
+
+    def __init__(self, packages: Iterable[Path]) -> None:
+        self._packages = [str(package) for package in packages]
+        self._files = self._list_files()
+        self._import_path = [entry for entry in sys.path if os.access(entry, os.R_OK)]
+
+    def check(self) -> None:
+        """Raise OSError if the code has changed, or the current user or mounts hide a part of it."""
+        for entry in self._import_path:
+            if not os.access(entry, os.F_OK):
+                raise OSError(f"{entry} is on the import path, but is not accessible")
+        if self._list_files() != self._files:
+            raise OSError("the code has changed since it was imported")
+
+    def _list_files(self) -> set[tuple[str, int, int]]:
+        return {file for package in self._packages for file in _files_below(package)}
+
+
+def _files_below(directory: str) -> Iterator[tuple[str, int, int]]:
+    for entry in list(os.scandir(directory)):
+        if entry.is_file():
+            status = entry.stat()
+            yield entry.path, status.st_size, status.st_mtime_ns
+        elif entry.is_dir() and entry.name != "__pycache__":
+            yield from _files_below(entry.path)

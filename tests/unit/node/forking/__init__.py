@@ -1,0 +1,1 @@
+"""Starting processes as forks of a template."""
