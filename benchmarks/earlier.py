@@ -4,21 +4,17 @@ from __future__ import annotations
 
 import compileall
 import io
-import resource
-import shutil
 import subprocess
 import tarfile
-import time
 from collections.abc import Callable, Collection
 from contextlib import ExitStack, closing
 from functools import partial
 from pathlib import Path
 from typing import Any
 
-from benchmarks import footprint
+from benchmarks import footprint, start_costs
 from benchmarks.bench_pool import BenchmarkPool
 from benchmarks.operations import ES256, OPERATIONS, create_keys, rest_request
-from benchmarks.processor_time import cpu_seconds
 from benchmarks.sender import Sender
 from benchmarks.summaries import alternate, summary
 from benchmarks.throughput import ClientProcesses, Task
@@ -77,22 +73,12 @@ def measure(
 
 
 def _compare_starts(directory: Path, tree: Path, repeats: int) -> list[dict[str, Any]]:
-    rounds = alternate(partial(_start, directory, None), partial(_start, directory, tree), repeats)
-    return [
-        _cost(name, [(now[index], earlier[index]) for now, earlier in rounds])
-        for index, name in enumerate(("cold start, seconds", "cold start, CPU seconds"))
-    ]
-
-
-def _start(directory: Path, tree: Path | None) -> tuple[float, float]:
-    """Return the duration of ``mhsm up --activate``, and the CPU time of the command and the new pool."""
-    before, began = resource.getrusage(resource.RUSAGE_CHILDREN), time.monotonic()
-    with closing(BenchmarkPool(directory / "start", tree=tree, attended=False)) as pool:
-        seconds, after = time.monotonic() - began, resource.getrusage(resource.RUSAGE_CHILDREN)
-        cpu = after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
-        cpu += sum(map(cpu_seconds, footprint.with_descendants(pool.process_ids())))
-    shutil.rmtree(pool.directory)
-    return seconds, cpu
+    costs = []
+    for run in (start_costs.of_command, start_costs.of_pytest_session):
+        rounds = alternate(partial(run, directory, _ROOT), partial(run, directory, tree), repeats)
+        names = rounds[0][0]
+        costs += [_cost(name, [(now[name], earlier[name]) for now, earlier in rounds]) for name in names]
+    return costs
 
 
 def _compare_idle(directory: Path, tree: Path, seconds: float) -> list[dict[str, Any]]:

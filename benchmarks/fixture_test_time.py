@@ -8,9 +8,6 @@ Each round runs pytest once for each version. A test's time includes its setup a
 from __future__ import annotations
 
 import json
-import os
-import re
-import subprocess
 import sys
 import tempfile
 from functools import partial
@@ -20,37 +17,18 @@ from xml.etree import ElementTree as ET
 
 import click
 
-from benchmarks import earlier
+from benchmarks import earlier, pytest_session
 from benchmarks.summaries import alternate, summary
 
 _RATIO_MAX = 1.1
-_RUN_SECONDS = 300
 _ROOT = Path(__file__).resolve().parent.parent
-_OWN_SETTINGS = re.compile(r"(MHSM|PYTEST|SSL_CERT)_\w+|\w+_CA_(BUNDLE|CERTS)|(?i:\w+_proxy)")
-_SUITE = """
-import hsm_pool, pytest
-from azure.keyvault.secrets import SecretClient
-
-assert hsm_pool.__file__.startswith({tree!r})
-
-@pytest.mark.parametrize("number", range({count}))
-def test_read(key_vault, number):
-    key_vault.seed(secrets=dict(password="value"))
-    with SecretClient(key_vault.url, key_vault.credential) as client:
-        assert client.get_secret("password").value == "value"
-"""
 
 
 def _milliseconds_per_test(tree: Path, project: Path, tests: int, *, proxy: bool) -> float:
     """Return the median, without the first and the last test, which start and stop the pool."""
     click.echo(f"running {tests} tests with {tree}", err=True)
-    (project / "test_read.py").write_text(_SUITE.format(tree=str(tree), count=tests + 2))
-    variables = {name: value for name, value in os.environ.items() if not _OWN_SETTINGS.fullmatch(name)}
-    variables["PYTHONPATH"] = os.pathsep.join([str(tree), str(tree / "proto/gen")])
-    options = ["-qx", "--junitxml=times.xml", f"--basetemp={project / 'data'}", f"-omhsm_proxy={proxy}"]
-    command = [sys.executable, "-m", "pytest", *options, "test_read.py"]
-    subprocess.run(command, cwd=project, env=variables, stdout=sys.stderr, timeout=_RUN_SECONDS, check=True)
-    cases = list(ET.parse(project / "times.xml").iter("testcase"))  # noqa: S314 - pytest wrote it
+    report = pytest_session.run(tree, project, tests + 2, proxy=proxy)
+    cases = list(ET.parse(report).iter("testcase"))  # noqa: S314 - pytest wrote it
     return 1000 * median(float(case.attrib["time"]) for case in cases[1:-1])
 
 

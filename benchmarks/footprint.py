@@ -126,9 +126,14 @@ def _resident_pages(pagemap: BinaryIO, start: int, end: int, count: int) -> Iter
                 yield page, entry
 
 
-def _counters(process_ids: list[int]) -> _Counters:
+def total_cpu_seconds(process_ids: list[int]) -> float:
+    """Return the CPU time of processes, and of their children that have exited."""
     exited_children = sum(int(ticks) for process_id in process_ids for ticks in _stat(process_id)[13:15])
-    cpu = sum(map(cpu_seconds, process_ids)) + exited_children / _TICKS_PER_SECOND
+    return sum(map(cpu_seconds, process_ids)) + exited_children / _TICKS_PER_SECOND
+
+
+def _counters(process_ids: list[int]) -> _Counters:
+    cpu = total_cpu_seconds(process_ids)
     try:
         return _Counters(cpu, _total(process_ids, "io", "write_bytes"))
     except PermissionError:
