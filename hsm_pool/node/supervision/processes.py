@@ -12,13 +12,15 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import pairwise
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from hsm_pool.common import logs, process_environment
 from hsm_pool.common.regular_files import open_own_file
 from hsm_pool.common.settings import REST_SOCKET
-from hsm_pool.node.forking.launch import Launch
-from hsm_pool.node.forking.spares import Spare
 from hsm_pool.node.supervision import pidfd
+
+if TYPE_CHECKING:
+    from hsm_pool.node.forking.spares import Spare
 
 HIDDEN = "?"
 """The state of a process that exists, but that /proc does not show.
@@ -218,6 +220,8 @@ class Child:
         spare = self.spare
         if spare is None:
             return None
+        from hsm_pool.node.forking.launch import Launch  # needs Linux; mhsm status also runs elsewhere
+
         request = Launch(self.command, environment)
         if self.run_as:
             request = Launch(self.command, environment, self.run_as.user_id, self.run_as.capabilities)
