@@ -127,7 +127,7 @@ def next_steps(
         yield steps
         return
     if any(row.cause == FaultCause.FAULTY_FIRMWARE for row in rows):
-        yield "mhsm fabric status"
+        yield "mhsm-fabric status"
     if ceremonies:  # starting another one would fail
         yield "mhsm security-domain status"
         return

@@ -159,7 +159,7 @@ def _addressed(connection: Connection, steps: str) -> Iterator[str]:
         yield from with_pool_options(steps).split("\n")
         return
     for line in steps.split("\n"):
-        if line.startswith(("mhsm-fabric ", "mhsm fabric ")):
+        if line.startswith("mhsm-fabric "):
             yield "run the controller's commands on the first machine, with its data directory"
             yield line
         else:

@@ -137,7 +137,7 @@ def _warn_about_other_firmware(directory: Path) -> None:
             echo(
                 f"warning: the pool in {pool} still runs firmware version {version}, which was not built "
                 f"from the installed mhsm {__version__}; to upgrade it, run mhsm firmware release, then "
-                "mhsm fabric patch",
+                "mhsm-fabric patch",
                 err=True,
             )
 

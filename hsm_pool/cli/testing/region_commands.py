@@ -118,5 +118,5 @@ def next_steps(current: Status) -> str:
         if region.state in {"stopped", "lost"}:
             steps.append(f"mhsm region start {quote(region.name)}")
         if FIRMWARE_FLOOR in other.pending:
-            steps.append(f"mhsm fabric patch VERSION --data-dir {quote(region.data_directory)}")
+            steps.append(f"mhsm-fabric patch VERSION --data-dir {quote(region.data_directory)}")
     return "\n".join(steps)

@@ -71,7 +71,7 @@ _sources = click.option(
     sections={"Commands": ["release list new-repository build publish renew renew-root"]},
 )
 def firmware_group() -> None:
-    """Build and publish firmware images. To install a published image, run mhsm fabric patch."""
+    """Build and publish firmware images. To install a published image, run mhsm-fabric patch."""
 
 
 @firmware_group.command("release", short_help="Build, sign and publish the next version.")
@@ -307,7 +307,7 @@ def _report_published(published: Published, repository: Path, *, as_json: bool) 
         },
         as_json=as_json,
         text=[f"published version {manifest.version}", *_measurement_lines(published.measurement)],
-        next_steps=f"mhsm fabric patch {quote(manifest.version)}{option}",
+        next_steps=f"mhsm-fabric patch {quote(manifest.version)}{option}",
     )
 
 

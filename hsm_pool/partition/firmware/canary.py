@@ -26,11 +26,11 @@ class Remedy:
 
 RELEASE_STEPS: Final = ("a release to your own repository needs --keys DIRECTORY", "mhsm firmware release")
 ROLLBACK: Final = Remedy(
-    "run mhsm fabric rollback",
+    "run mhsm-fabric rollback",
     ("return the patched partition to the firmware of the others", "mhsm-fabric rollback"),
 )
 PATCH: Final = Remedy(
-    "fix the code, and run mhsm firmware release and mhsm fabric patch",
+    "fix the code, and run mhsm firmware release and mhsm-fabric patch",
     ("fix the code, release it and patch to the new version", *RELEASE_STEPS),
 )
 RESTART: Final = Remedy(

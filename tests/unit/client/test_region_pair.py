@@ -152,7 +152,7 @@ def test_a_firmware_floor_is_pending_until_both_regions_have_it(hsm, patched):
     raise_floor(hsm.regions.names[patched])
     status = hsm.regions.status()
     assert (status.regions[patched].undelivered, status.regions[patched].pending) == (1, ("firmware floor",))
-    assert next_steps(status) == f"mhsm fabric patch VERSION --data-dir {hsm.regions.directory(other)}"
+    assert next_steps(status) == f"mhsm-fabric patch VERSION --data-dir {hsm.regions.directory(other)}"
     hsm.regions.settle()
     with pytest.raises(CallIndefinite, match=f"{other} has a lower firmware floor"):
         hsm.regions.wait()

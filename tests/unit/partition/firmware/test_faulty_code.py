@@ -142,7 +142,7 @@ def test_a_faulty_canary_stays_out_until_its_firmware_changes(node, remedy):
     node.partition.on_faulty_write("a record")
     assert node.is_out
     node.start()
-    assert "mhsm fabric rollback" in node.partition.status.reason
+    assert "mhsm-fabric rollback" in node.partition.status.reason
     with pytest.raises(FirmwareRefused, match="has failed"):
         node.command(1)
     node.command(remedy)
