@@ -87,6 +87,8 @@ def activate(
         started = pool.download_security_domain(certificates, _REQUIRED, partition=partition)
         write_atomically(directory / _DOMAIN_FILE, started.security_domain_file)
         _submit(pool, started, directory, _OFFICERS, new_keys)
+        # Keep the lock until a concurrent command can see that the pool is active.
+        _await_final_state(pool, partition, time.monotonic() + _SERVING_SECONDS)
     await_others()
     # A new client, because the first one would delay reconnecting to a partition that was still starting.
     with Pool.connect(data_directory, "administrator") as pool:

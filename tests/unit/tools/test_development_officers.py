@@ -15,11 +15,12 @@ from mhsm.enclave.v1 import enclave_pb2
 
 
 class _Pool:
-    """Serves as soon as the shares of a ceremony were submitted."""
+    """Serves after the shares of a ceremony were submitted, but gets its lease a few requests later."""
 
     def __init__(self) -> None:
         self.begun: list[str] = []
         self.serves = False
+        self.requests_without_lease = 10
 
     def __enter__(self) -> Self:
         return self
@@ -31,7 +32,9 @@ class _Pool:
         state = (
             enclave_pb2.PARTITION_STATE_SERVING if self.serves else enclave_pb2.PARTITION_STATE_PROVISIONED
         )
-        return SimpleNamespace(state=state, fresh=self.serves)
+        if self.serves:
+            self.requests_without_lease -= 1
+        return SimpleNamespace(state=state, fresh=self.requests_without_lease < 0)
 
     def choose_partition(self) -> int:
         return 0
