@@ -41,6 +41,8 @@ _PORT_SECONDS = 5.0
 _FAULT_SECONDS = 10.0
 """How long this machine's partition may listen but be unreachable before a background start fails."""
 _OWN_DIRECTORY = "use the data directory that was created for this machine"
+_WAIT_LONGER = "to wait longer, set MHSM_START_TIMEOUT to a number of seconds"
+_LOCK_SECONDS = 20.0
 _END_SECONDS = 40.0
 _CONTROLLER_SECONDS = 10.0
 _MEBIBYTE = 1024 * 1024
@@ -212,7 +214,20 @@ class PoolStart:
         if fault:
             steps = "check this machine's name, address and data directory\nmhsm help trouble"
             raise NotStarted(waits_for, steps if self.attached else f"{steps}\nmhsm down", permanent=False)
+        self._await_lock()
         raise self._with_way_back(self._timed_out("; ".join([waits_for, *self._network_problems()])))
+
+    def _await_lock(self) -> None:
+        """Leave a supervisor running only if it has locked the directory, by which ``mhsm down`` finds it."""
+        deadline = time.monotonic() + _LOCK_SECONDS
+        while self._process and not self._is_supervised():
+            self._check_supervisor()
+            if self._process and time.monotonic() > deadline:
+                self._process.kill()  # it has started nothing yet
+                self._process.wait()
+                raise NotStarted("the supervisor did not start in time, and was stopped", _WAIT_LONGER)
+            self.on_progress("the supervisor is being started")
+            time.sleep(_POLL_SECONDS)
 
     def _network_problems(self) -> list[str]:
         """Describe the failed links and etcd members that may keep one machine of three from starting."""
@@ -236,12 +251,11 @@ class PoolStart:
 
     def _timed_out(self, waits_for: str) -> NotStarted:
         problem = f"the pool is not ready after {self._timeout_seconds} s ({waits_for})"
-        advice = "to wait longer, set MHSM_START_TIMEOUT to a number of seconds"
         logs = f"logs: {self._directory}/nodes/*/logs"
         if self.attached:  # the pool stops with this command
-            return NotStarted(f"{problem}; {advice}", logs, permanent=False)
+            return NotStarted(f"{problem}; {_WAIT_LONGER}", logs, permanent=False)
         return NotStarted(
-            f"{problem}, and is still starting; {advice}",
+            f"{problem}, and is still starting; {_WAIT_LONGER}",
             f"mhsm status\nmhsm down\n{logs}",
             permanent=False,
             reason=STILL_STARTING,

@@ -108,6 +108,26 @@ def test_a_start_that_times_out_says_how_to_wait_longer(directory: Path) -> None
     assert "set MHSM_START_TIMEOUT" in result.stderr
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("locks", [False, True])
+def test_a_timeout_leaves_only_a_supervisor_that_down_can_find(directory, monkeypatch, locks):
+    if not locks:
+        monkeypatch.setattr(pool_start, "_LOCK_SECONDS", 0)
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process, ExitStack() as stack:
+        monkeypatch.setattr(pool_start.SupervisorLauncher, "start", lambda *_, **__: process)
+
+        def lock_after_timeout(progress):
+            if locks and progress == "the supervisor is being started":
+                stack.enter_context(supervised(directory))
+
+        start = PoolStart(directory, lock_after_timeout, timeout_seconds=1)
+        start.begin()
+        with pytest.raises(NotStarted, match="still starting" if locks else "was stopped"):
+            start.await_ready()
+        assert (process.poll() is None) == locks
+        assert bool(pool_start.supervisor_process_id(directory)) == locks
+
+
 @pytest.mark.parametrize("listens", [False, True])
 def test_a_second_concurrent_start_waits_for_the_first(
     directory: Path, started: list[Any], listens: bool
