@@ -43,6 +43,7 @@ from hsm_pool.cli.common.terminal import echo
 from hsm_pool.client import audit_calls, node_settings
 from hsm_pool.client.audit_calls import EXPORT_FILE, ROOT_FILE, partition_directory
 from hsm_pool.client.audit_records import ReportDamage, parse_records
+from hsm_pool.client.data_directory import MACHINE_FORMAT
 from hsm_pool.client.outages import Outages
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.audit_record import TOKEN_PREFIX, AuditRecord
@@ -363,8 +364,14 @@ def _locate_logs(directory: Path) -> tuple[str, dict[int, Path], Path, list[str]
             unread = [index for index in _PARTITIONS if index in missing and not logs[index].exists()]
             return pool_id, logs, directory / ROOT_FILE, list(document["audit_checkpoints"]), unread
         document = parse_json(read_bounded(directory / "pool.json", FILE_BYTES_MAX))
+        pool_id = _pool_id(document)
+        if document.get("format") == MACHINE_FORMAT:
+            fail(
+                f"{directory} belongs to a pool on three machines, and does not contain all three logs",
+                "verify the running pool instead\nmhsm audit verify --data-dir DIRECTORY",
+            )
         logs = {index: _audit_directory(directory, index) for index in _PARTITIONS}
-        return _pool_id(document), logs, root_file(directory), [], []
+        return pool_id, logs, root_file(directory), [], []
     except (OSError, ValueError, LookupError, TypeError):
         fail(f"{directory} is neither an export of audit logs nor a pool", "mhsm audit export --help")
 

@@ -62,6 +62,13 @@ def test_g3_machines_share_only_the_secrets_of_the_token_issuer(data_directory: 
     assert b'"d":' not in texts[3], "the operator has no key of the issuer"
 
 
+@pytest.mark.parametrize("name", ["machine-1", "operator"])
+def test_audit_verify_says_why_one_directory_is_not_enough(data_directory, name):
+    result = CliRunner().invoke(mhsm, ["audit", "verify", str(data_directory / name)])
+    assert result.exit_code == 1
+    assert "does not contain all three logs" in result.stderr
+
+
 def test_each_machine_has_one_node_and_the_first_has_the_controller(data_directory: Path) -> None:
     for index in range(3):
         machine = data_directory / f"machine-{index}"
