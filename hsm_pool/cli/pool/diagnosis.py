@@ -160,7 +160,11 @@ def fallback_steps(rows: list[PartitionStatus]) -> str:
     """Return the steps for a pool with fewer than two serving partitions, if no command repairs it."""
     if sum(row.state == "QUARANTINED" for row in rows) < _OTHERS_MIN or not serving_indexes(rows):
         return "to see whether the pool recovers by itself:\nmhsm status --watch\nmhsm help trouble"
-    return f"a replacement needs two serving partitions, so {_BACK_UP}\n{start_failures.RECOVER}"
+    return (
+        f"a replacement needs two serving partitions, so {_BACK_UP}\n"
+        "keep all data directories: a quarantined partition can have changes that the backup lacks\n"
+        f"{start_failures.RECOVER}"
+    )
 
 
 def repair_commands(rows: list[PartitionStatus]) -> Iterator[str]:

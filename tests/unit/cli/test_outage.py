@@ -52,7 +52,13 @@ def status(api_pool, monkeypatch):
         ([LOADING] * 3, 5, False, ["--watch", "mhsm help recovery"], []),
         ([FAULTY] * 3, 5, False, ["run the remedy", "mhsm help recovery"], ["--watch"]),
         ([QUARANTINED, QUARANTINED, reporting("DRAINED")], 5, False, ["resume 2"], ["--watch"]),
-        ([QUARANTINED, QUARANTINED, SERVING], 5, None, ["backup create"], ["--watch", "fabric replace"]),
+        (
+            [QUARANTINED, QUARANTINED, SERVING],
+            5,
+            None,
+            ["backup create", "keep all data"],
+            ["--watch", "fabric replace"],
+        ),
         ([SERVING, SERVING, FAULTY], 0, None, ["run the remedy", "fabric status"], ["replace", "tamper"]),
         ([QUARANTINED, LOCKED, LOCKED], 3, None, ["init-recovery --partition 1"], ["help recovery"]),
         (
