@@ -250,8 +250,8 @@ def names_in(message: Descriptor) -> set[str]:
 @pytest.mark.parametrize(
     "method",
     default_cases(
-        # Every timestamp is a valid "since".
-        [name for name in METHODS if fields_of(name).keys() - {"request_id", "since"}],
+        # "since" and "check_health" have no invalid value.
+        [name for name in METHODS if fields_of(name).keys() - {"request_id", "since", "check_health"}],
         *("Verify", "WrapKey", "CreateVault", "CreateCertificate", "ImportCertificate", "MergeCertificate"),
     ),
 )
