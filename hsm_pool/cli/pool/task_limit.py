@@ -6,7 +6,7 @@ The processes that reach such a limit fail in many ways, none of which mentions 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import Final
 
@@ -15,7 +15,10 @@ from hsm_pool.cli.common.terminal import echo
 
 _TASKS_MIN: Final = 256
 """An idle pool has about 220 tasks."""
-_ADVICE: Final = "allow at least 4096, for example with docker run --pids-limit or systemd's TasksMax"
+_TASKS_ADVISED: Final = 4096
+_ADVICE: Final = (
+    f"allow at least {_TASKS_ADVISED}, for example with docker run --pids-limit or systemd's TasksMax"
+)
 _CGROUPS: Final = Path("/sys/fs/cgroup")
 _MEMBERSHIP: Final = Path("/proc/self/cgroup")
 
@@ -48,15 +51,25 @@ def _denials(cgroup: Path) -> str:
 
 
 @contextmanager
+def _reserving_grpc_threads() -> Iterator[None]:
+    """Start gRPC's threads before the pool uses up the limit. Without them, a call never times out."""
+    import grpc  # slow, so other starts import it later
+
+    with grpc.insecure_channel("127.0.0.1:0"):  # it never connects, but the threads last as long as a channel
+        yield
+
+
+@contextmanager
 def explained() -> Iterator[None]:
     """Warn about a low limit, and replace an error of the block if a limit was reached meanwhile."""
     limits = _watched_cgroups()
     denials = {cgroup: _denials(cgroup) for cgroup in limits}
-    lowest = min(filter(None, limits.values()), default=_TASKS_MIN)
+    lowest = min(filter(None, limits.values()), default=_TASKS_ADVISED)
     if lowest < _TASKS_MIN:  # gRPC may abort this process before it can report anything
         echo(f"warning: the limit of {lowest} processes and threads is too low; {_ADVICE}", err=True)
     try:
-        yield
+        with _reserving_grpc_threads() if lowest < _TASKS_ADVISED else nullcontext():
+            yield
     except Exception as error:
         for cgroup, limit in limits.items():
             if _denials(cgroup) != denials[cgroup]:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
+
 import pytest
 
 from hsm_pool.cli.common.exit_codes import Failure
@@ -37,3 +40,28 @@ def test_the_limit_is_named(tmp_path, monkeypatch, controller, parent, own, coun
 
     with pytest.raises((Failure, RuntimeError), match=message):
         start()
+
+
+CALL_WITHOUT_NEW_THREADS = """
+import grpc, os, pathlib, resource, socket
+from hsm_pool.cli.pool import task_limit
+
+task_limit._watched_cgroups = lambda: {pathlib.Path("/missing"): 300}
+silent = socket.create_server(("127.0.0.1", 0))
+import grpc._channel  # another user may be unable to read it
+with task_limit.explained():
+    if os.getuid() == 0:  # the limit does not apply to root
+        os.setuid(65534)
+    resource.setrlimit(resource.RLIMIT_NPROC, (0, 0))
+    try:
+        with grpc.insecure_channel(f"127.0.0.1:{silent.getsockname()[1]}") as channel:
+            channel.unary_unary("/service/method")(b"", timeout=0.1, wait_for_ready=True)
+    except grpc.RpcError as error:
+        print(error.code().name)
+"""
+
+
+@pytest.mark.slow
+def test_a_call_times_out_after_the_limit_was_reached():
+    output = subprocess.check_output([sys.executable, "-c", CALL_WITHOUT_NEW_THREADS], text=True, timeout=30)
+    assert output == "DEADLINE_EXCEEDED\n"
