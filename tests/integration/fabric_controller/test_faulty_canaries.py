@@ -121,7 +121,8 @@ def test_a_bug_for_one_key_name_fails_the_read_back(make_pool, tmp_path):
         status = mhsm("status", *at, check=False)
         printed = " ".join((status.stdout + status.stderr).split())
         assert "tamper" not in printed
-        mhsm(*re.search(r"run mhsm ([a-z ]+),", printed)[1].split(), *at)
+        remedy = re.search(r"run mhsm-fabric ([a-z ]+),", printed)[1]
+        assert mhsm_fabric(pool, *remedy.split()).returncode == 0
         pool.await_states(ALL_SERVING)
         assert versions(pool.directory) == [0, 0, 0]
         with partition_channel(pool, 2) as returned:
