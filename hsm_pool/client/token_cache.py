@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import inspect
-import json
 import math
 import threading
 from concurrent.futures import Future
-from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from hsm_pool.client import real_clock
@@ -25,8 +23,6 @@ _REQUEST_SECONDS_MAX: Final = 60.0
 """The time after which a request to the credential is abandoned, so that another can start."""
 _REPLACEMENT_SECONDS_MAX: Final = 2.0
 """How long calls wait for the replacement of a rejected token, before they try that token again."""
-_CHALLENGE_INTERVAL_SECONDS: Final = 10.0
-"""The minimum time between two requests that bypass the credential's cache."""
 _CLOSE_SECONDS_MAX: Final = 5.0
 
 Metadata = tuple[tuple[str, str], ...] | None
@@ -85,7 +81,6 @@ class TokenCache:
         # Unix times, because a token also expires while the machine is suspended.
         self._requested_at = -math.inf
         self._received_at = -math.inf
-        self._challenged_at = -math.inf
         self._renew_at = -math.inf
         self._expires_at = -math.inf
 
@@ -164,7 +159,7 @@ class TokenCache:
         error = None
         refresh_at = None
         try:
-            token = self._get_new_token()
+            token = self._call_credential()
             metadata = _authorization(token.token)
             expires_at = float(token.expires_on)
             if self._method_name == "get_token_info" and getattr(token, "refresh_on", None):
@@ -186,22 +181,10 @@ class TokenCache:
             if not request.done():
                 request.set_result(None)
 
-    def _get_new_token(self) -> Any:
-        if self._method_name == "get_token":
-            return self._call_credential()
-        token = self._call_credential(options={})
-        now = real_clock.time()
-        is_rejected = self._is_rejected and _authorization(token.token) == self._metadata
-        if is_rejected and now >= self._challenged_at + _CHALLENGE_INTERVAL_SECONDS:
-            self._challenged_at = now
-            # azure-identity bypasses its cache only for a claims challenge. This one is what Entra ID's
-            # continuous access evaluation sends for a revoked token. Some credentials do not support any.
-            claims = {"access_token": {"nbf": {"essential": True, "value": str(int(self._received_at))}}}
-            with suppress(Exception):
-                return self._call_credential(options={"claims": json.dumps(claims)})
-        return token
-
-    def _call_credential(self, **arguments: Any) -> Any:
+    def _call_credential(self) -> Any:
+        # Never send claims that the server did not ask for. A chain of credentials would skip a member that
+        # does not support them, and continue as another principal.
+        arguments: dict[str, Any] = {"options": {}} if self._method_name == "get_token_info" else {}
         if self._is_closed:
             raise PoolClosed
         token = getattr(self._credential, self._method_name)(self._scope, **arguments)

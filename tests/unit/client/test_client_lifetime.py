@@ -14,6 +14,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 from azure.core.credentials import AccessToken, AccessTokenInfo
+from azure.identity import ChainedTokenCredential, CredentialUnavailableError
 
 from hsm_pool.client import token_cache
 from hsm_pool.client.aio import AsyncPool
@@ -170,21 +171,17 @@ def test_a_rejected_token_stays_in_use_while_the_credential_fails(clock):
         cache.record_rejection()
 
 
-@pytest.mark.parametrize("supports_claims", [True, False])
-def test_a_rejected_token_is_evicted_from_the_cache_of_the_credential(clock, supports_claims):
-    challenges = []
+def test_a_chain_of_credentials_keeps_its_principal_after_a_rejection(clock):
+    def as_azure_cli(_, options):
+        if options.get("claims"):
+            raise CredentialUnavailableError("claims challenges are not supported")
+        return AccessTokenInfo("developer", 3600)
 
-    def get_token_info(_, options):
-        if options:
-            challenges.append(clock())
-            assert supports_claims
-        return AccessTokenInfo("new" if supports_claims and challenges else "cached", 3600)
-
-    cache = TokenCache(SimpleNamespace(get_token_info=get_token_info), "scope")
-    for clock.return_value in range(13):
-        if token_of(cache) == "cached":
-            cache.record_rejection()
-    assert challenges == ([1] if supports_claims else [1, 11])
+    service = SimpleNamespace(get_token_info=lambda *_, **__: AccessTokenInfo("service", 3600))
+    cache = TokenCache(ChainedTokenCredential(SimpleNamespace(get_token_info=as_azure_cli), service), "scope")
+    for clock.return_value in range(30):
+        assert token_of(cache) == "developer"
+        cache.record_rejection()
 
 
 @pytest.mark.parametrize("others", [{}, {"get_token": Mock()}])
