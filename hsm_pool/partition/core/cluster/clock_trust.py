@@ -14,11 +14,26 @@ from hsm_pool import limits
 
 _STEP_BACK_SECONDS = 2 * limits.RENEWAL_SECONDS
 """How long a peer must agree with a clock that jumped back. A delayed renewal agrees with it briefly."""
+_BEHIND_SECONDS = 4 * limits.RENEWAL_SECONDS
+"""How long a peer's timestamps must be behind by the same amount to show that the clocks differ. Renewals
+that a pause has delayed are behind too, but they arrive together, and each is older than the next.
+"""
 
 
 class _Comparison(NamedTuple):
     at: float
     agrees: bool
+    lead: float
+    """How far the peer's timestamps have been ahead of the local clock since ``steady_since``."""
+    steady_since: float
+
+    @property
+    def proves_difference(self) -> bool:
+        return not self.agrees and (self.lead > 0 or self.at - self.steady_since >= _BEHIND_SECONDS)
+
+    def is_continued_by(self, other: _Comparison) -> bool:
+        change = max(other.at - self.at, abs(other.lead - self.lead))
+        return self.agrees == other.agrees and change <= limits.CLOCK_SKEW_SECONDS_MAX
 
 
 class ClockTrust:
@@ -32,8 +47,13 @@ class ClockTrust:
 
     def compare(self, peer: int, peer_offset: float, own_offset: float, now: float) -> None:
         """Compare the timestamp of a renewal that has just arrived with the local clock."""
-        agrees = abs(peer_offset - own_offset) <= limits.CLOCK_SKEW_SECONDS_MAX
-        self._comparisons[peer] = _Comparison(now, agrees)
+        lead = peer_offset - own_offset
+        agrees = abs(lead) <= limits.CLOCK_SKEW_SECONDS_MAX
+        comparison = _Comparison(now, agrees, lead, steady_since=now)
+        previous = self._comparisons.get(peer)
+        if previous and previous.is_continued_by(comparison):
+            comparison = previous._replace(at=now)
+        self._comparisons[peer] = comparison
         since = self._stepped_back_at.pop(peer, now)
         if not agrees:
             return
@@ -56,5 +76,6 @@ class ClockTrust:
 
     def outvote(self, own_offset: float, now: float) -> None:
         """Record that both peers differ. If the local clock did not jump, it drifted with CLOCK_BOOTTIME."""
-        if self.trusts(own_offset) and self.is_contradicted(now):
+        is_proven = all(comparison.proves_difference for comparison in self._comparisons.values())
+        if is_proven and self.trusts(own_offset) and self.is_contradicted(now):
             self.confirmed_offset = None

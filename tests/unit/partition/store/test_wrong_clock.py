@@ -118,13 +118,36 @@ def test_a_delayed_renewal_does_not_confirm_a_slow_clock(pool):
     pool.assert_right(2)
 
 
-def test_a_clock_that_drifted_with_the_boot_clock_is_no_longer_trusted(pool):
-    pool.wall_seconds += 10
-    pool.skews[2] = -10
-    pool.renew_all(clocks=(0, 0, -10))
-    pool.run((2,))
+@pytest.mark.parametrize("drift", [-10, -1.5, 1.5, 10])
+def test_a_clock_that_drifted_with_the_boot_clock_is_no_longer_trusted(pool, drift):
+    pool.wall_seconds -= drift
+    pool.skews[2] = drift
+    for _ in range(6):
+        pool.now[0] += limits.RENEWAL_SECONDS
+        pool.renew_all(1, clocks=(0, 0, drift))
+    pool.now[0] += 60
+    pool.commit(pool.renewal(2, drift), to=(2,))
     with pytest.raises(NotFresh):
         pool.partitions[2].clock.object_time_ms()
+
+
+@pytest.mark.parametrize("seconds_between_deliveries", [0, 0.05, 0.1, 1.5])
+@pytest.mark.parametrize("seconds_alone", [0.5, 2, 60])
+@pytest.mark.parametrize("rounds_missed", [1, 4, 40])
+def test_a_pause_cancels_no_confirmation(pool, rounds_missed, seconds_alone, seconds_between_deliveries):
+    """Partition 2 is paused, then the others. It resumes, and receives the renewals that it has missed."""
+    missed = []
+    for _ in range(rounds_missed):
+        pool.now[0] += limits.RENEWAL_SECONDS
+        missed += [pool.renewal(0), pool.renewal(1)]
+    pool.now[0] += seconds_alone
+    for renewal in missed:
+        pool.now[0] += seconds_between_deliveries
+        pool.commit(renewal, to=(2,))
+        pool.commit(pool.renewal(2), to=(2,))
+    pool.run((2,))
+    pool.assert_right(2)
+    assert pool.partitions[2].lease.remaining()
 
 
 @pytest.mark.parametrize("step", SKEWS)
