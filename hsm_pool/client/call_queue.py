@@ -6,6 +6,8 @@ therefore waits here before each round, in which it tries each partition once.
 
 Each kind of work has its own queue, so that slow calls do not delay fast ones. Within a queue, a call passes
 these gates in order. The limits grow from gate to gate, so neither a target nor a vault can fill the queue.
+A target's limit is a multiple of the slots that its vault has free. It is therefore highest for a target that
+is alone, and slow targets give slots back while others need them.
 
 ======= ======================================== =====================
 gate    shared by                                kept during a backoff
@@ -40,14 +42,11 @@ IN_FLIGHT_MAX: Final = {
     "slow writes": 6,
     "long calls": 8,
 }
-"""The limits for one vault. A target gets a quarter less, and all vaults together a quarter more. That still
-fits the admission queue of one partition, which may get all of a client's calls.
+"""The limits for a target that is alone. Its vault gets about an eighth more, and all vaults together a
+quarter more. That still fits the admission queue of one partition, which may get all of a client's calls.
 """
-SLOW_CALLS_MAX: Final = 10
-"""The limit of a target until one of its calls ends within _FAST_SECONDS, and after one has taken longer.
-Slow calls also occupy the partitions' workers, even if they were sent over a stream.
-"""
-_FAST_SECONDS: Final = 0.5
+_STREAMED_CALLS_MAX: Final = limits.PARTITIONS * (limits.OPERATIONS_PAUSED_MAX + 1)
+"""A partition defers a slow streamed call to a worker. With more calls, one target would occupy them all."""
 FAILING_CALLS_MAX: Final = 2
 """The limit of a target whose last round failed."""
 RETRYING_CALLS_MAX: Final = 12
@@ -79,16 +78,10 @@ class Ticket:
 
 @dataclass(slots=True)
 class _Gate:
-    limit: int
     holders: set[Ticket] = field(default_factory=set)
     waiting: OrderedDict[Ticket, None] = field(default_factory=OrderedDict)
     failure: str = ""
     """For a target, the name of the error with which its last round failed."""
-
-    def has_room(self) -> bool:
-        if self.failure and len(self.holders) >= FAILING_CALLS_MAX:
-            return False
-        return len(self.holders) < self.limit
 
 
 class CallQueue:
@@ -97,13 +90,14 @@ class CallQueue:
     def __init__(self, name: str, in_flight_max: int) -> None:
         self.name = name
         self.is_closed = False
-        quarter = in_flight_max // 4
+        self._target_max = in_flight_max
+        eighth = max(1, in_flight_max // 8)
+        self._spare = max(1, eighth - 1)
+        """A target gets its whole limit while its vault has more free slots than this."""
         self._limits = {
-            "target": min(SLOW_CALLS_MAX, in_flight_max - quarter),
-            "fast target": in_flight_max - quarter,
-            "retries": min(RETRYING_CALLS_MAX, in_flight_max - quarter),
-            "vault": in_flight_max,
-            "slots": in_flight_max + quarter,
+            "retries": min(RETRYING_CALLS_MAX, in_flight_max - in_flight_max // 4),
+            "vault": in_flight_max + eighth,
+            "slots": in_flight_max + 2 * eighth,
         }
         self._lock = threading.Lock()
         self._gates: dict[_GateKey, _Gate] = {}
@@ -198,16 +192,26 @@ class CallQueue:
             self._duration.add_sample(seconds)
         if gate := self._gates.get(ticket.target):
             gate.failure = failure
-            gate.limit = self._limits["fast target" if seconds < _FAST_SECONDS else "target"]
+
+    def _has_room(self, key: _GateKey, gate: _Gate) -> bool:
+        if key[0] != "target":
+            return len(gate.holders) < self._limits[key[0]]
+        if gate.failure:
+            return len(gate.holders) < FAILING_CALLS_MAX
+        vault = self._gates.get(("vault", key[1]))
+        free = self._limits["vault"] - (len(vault.holders) if vault else 0)
+        share = self._target_max * min(free - 1, self._spare) // self._spare
+        # The last slot is only for a target's first call. That always passes, and its end admits the next.
+        return len(gate.holders) < max(1, share)
 
     def _advance(self, ticket: Ticket, keys: tuple[_GateKey, ...], now: float) -> bool:
         """Move a call through gates until one is full. Return whether it has got a slot."""
         for key in keys:
             gate = self._gates.get(key)
             if gate is None:
-                gate = _Gate(self._limits[key[0]])
+                gate = _Gate()
                 self._gates[key] = gate
-            elif gate.waiting or not gate.has_room():
+            elif gate.waiting or not self._has_room(key, gate):
                 gate.waiting[ticket] = None
                 return False
             gate.holders.add(ticket)
@@ -235,7 +239,7 @@ class CallQueue:
         while keys:
             key = keys[-1]
             gate = self._gates.get(key)
-            if not (gate and gate.waiting and gate.has_room()):
+            if not (gate and gate.waiting and self._has_room(key, gate)):
                 keys.pop()
                 continue
             # Among failing calls, the newest goes first. The oldest has no time left for a backoff, so it
@@ -266,7 +270,8 @@ class CallQueues:
     """All queues of one client."""
 
     def __init__(self, partitions: int) -> None:
-        sizes = {**IN_FLIGHT_MAX, _STREAMED: partitions * limits.STREAMED_CALLS_MAX}
+        streamed = min(_STREAMED_CALLS_MAX, partitions * limits.STREAMED_CALLS_MAX)
+        sizes = {**IN_FLIGHT_MAX, _STREAMED: streamed}
         self._queues = {name: CallQueue(name, size) for name, size in sizes.items()}
 
     @property

@@ -21,7 +21,7 @@ SIGN = ("keys/k", "RS256", bytes(32))
 
 
 def arrive(queue, woken, now=0.0, timeout=10.0):
-    ticket = Ticket(("target",), "", now + timeout, lambda: woken.append(ticket))
+    ticket = Ticket(("target", ""), "", now + timeout, lambda: woken.append(ticket))
     queue.join(ticket, now)
     if ticket.started_at is not None:
         woken.append(ticket)
@@ -68,14 +68,15 @@ def test_a_call_that_was_not_sent_names_the_overload_and_the_previous_failure():
     assert arrive(queue, [], 10.0).started_at == 10.0
 
 
-def test_a_fast_target_gets_more_calls_in_flight_than_a_slow_one():
-    for seconds, in_flight in ((0.1, 18), (1.0, 10)):
-        queue = CallQueue("operations", 24)
-        woken = []
-        for _ in range(50):
-            arrive(queue, woken)
-        queue.leave(woken.pop(), seconds, "")
-        assert len(woken) == in_flight
+@pytest.mark.parametrize("seconds", [0.001, 1.0])
+def test_a_target_that_is_alone_gets_the_whole_limit_at_any_latency(seconds):
+    queue = CallQueue("operations", 24)
+    woken = []
+    for _ in range(50):
+        arrive(queue, woken)
+    assert len(woken) == 24
+    queue.leave(woken.pop(), seconds, "")
+    assert len(woken) == 24
 
 
 @pytest.mark.timeout(60)
@@ -84,7 +85,7 @@ def test_a_wait_ends_although_its_timeout_expires_before_it_starts():
 
 
 def test_the_limits_fit_one_partition():
-    slots = {name: limit + limit // 4 for name, limit in IN_FLIGHT_MAX.items()}
+    slots = {name: CallQueue(name, limit)._limits["slots"] for name, limit in IN_FLIGHT_MAX.items()}
     assert slots["operations"] <= limits.OPERATIONS_WAITING_MAX
     assert slots["writes"] <= limits.MUTATIONS_RUNNING_MAX * 3 // 4 + limits.MUTATIONS_WAITING_MAX
     assert slots["slow writes"] <= limits.RSA_KEYS_RUNNING_MAX + limits.RSA_KEYS_WAITING_MAX
@@ -99,7 +100,7 @@ def test_a_burst_of_tasks_is_sent_in_order_with_few_calls_in_flight(servers):
         async def _unary(self, call, index, seconds):
             sent.append(call.request.name)
             in_flight.add(call.request.name)
-            assert len(in_flight) <= 24
+            assert len(in_flight) <= 27
             result = await super()._unary(call, index, seconds)
             in_flight.remove(call.request.name)
             return result
@@ -132,7 +133,7 @@ def test_queued_rsa_key_creations_expire_unsent_and_block_no_other_call(servers)
         slow = threads.submit(pool.create_key, "slow", key_type="RSA", size_bits=4096)
         assert first.entered.wait(60)
         with pytest.raises(Overloaded, match="not sent"):
-            pool.create_key("queued", key_type="RSA", size_bits=4096)
+            pool.create_key("slow", key_type="RSA", size_bits=4096)
         pool.sign(*SIGN)
         pool.create_key("fast", key_type="oct", size_bits=256)
         first.release.set()

@@ -138,13 +138,21 @@ def test_a_healthy_key_keeps_its_latency_and_its_failover(kind, failure, pattern
 
 
 @pytest.mark.parametrize("kind", CALLS)
-def test_two_slow_keys_leave_room_for_a_healthy_one(kind):
+@pytest.mark.parametrize("keys", [1, 2, 3, 5])
+@pytest.mark.parametrize("spacing", [0, 0.01])
+@pytest.mark.parametrize("order", ["in turn", "one after another"])
+def test_slow_keys_leave_room_for_a_healthy_one(kind, keys, spacing, order):
     simulation = Simulation(lambda name, _: (LATENCY if name == HEALTHY else 1.5, None))
     for number in range(200):
-        SimulatedCall(simulation, CALLS[kind](f"vaults/shop/keys/slow{number % 2}"))
+        slow = number % keys if order == "in turn" else number * keys // 200
+        call = CALLS[kind](f"vaults/shop/keys/slow{slow}")
+        simulation.after(number * spacing, partial(SimulatedCall, simulation, call))
         simulation.after(number / 50, partial(SimulatedCall, simulation, CALLS[kind](HEALTHY)))
     simulation.run()
-    assert max(call.seconds for call in simulation.calls if call.name == HEALTHY) < 2 * LATENCY
+    healthy = [call for call in simulation.calls if call.name == HEALTHY]
+    assert not any(call.error for call in healthy)
+    # No call is taken back, so a third slow key can fill the vault until the first one's calls end.
+    assert max(call.seconds for call in healthy) < (2 * LATENCY if keys < 3 else 2.2)
 
 
 @pytest.mark.parametrize("kind", CALLS)
