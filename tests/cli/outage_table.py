@@ -5,7 +5,16 @@ Add a new command to ``STEPS``, or to ``NOT_RUN`` with the reason.
 
 from __future__ import annotations
 
+import json
+from pathlib import Path
 from typing import NamedTuple
+
+from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, pkcs12
+
+from hsm_pool.cli.security_domain.ceremony_commands import PLANS
+from hsm_pool.tools.ceremony_runner.plan import read_plan
+from security_domain.officers import certificate_der, certificate_pem, load_private_key
+from tests.support.running_pool import TestOfficer
 
 
 class Step(NamedTuple):
@@ -197,3 +206,25 @@ NOT_RUN = {
     },
 }
 """The commands without a step, by reason and group."""
+
+
+def officers_in(directory: Path) -> list[TestOfficer]:
+    """Return the officers that ``mhsm up --activate`` or ``mhsm officers make`` created below a directory."""
+    return [
+        TestOfficer(certificate_der(key.with_suffix(".crt").read_bytes()), load_private_key(key.read_bytes()))
+        for key in sorted(directory.glob("**/officer-?.key"))
+    ]
+
+
+def write_inputs(directory: Path, officers: list[TestOfficer]) -> None:
+    """Create the files that the steps read."""
+    for number, officer in enumerate(officers, start=1):
+        (directory / f"{number}.crt").write_bytes(certificate_pem(officer.certificate_der))
+        encryption = BestAvailableEncryption(b"passphrase")
+        store = pkcs12.serialize_key_and_certificates(None, officer.key, None, None, encryption)
+        (directory / f"{number}.p12").write_bytes(store)
+    (directory / "password").write_text("passphrase\n")
+    (directory / "seed.yaml").write_text("vaults: {seeded: {secrets: {db: one}}}")
+    parameters = {"security_domain": "domain", **{f"officer_{n}_key": f"{n}.p12" for n in (1, 2, 3)}}
+    confirm = ["continue"] * len(read_plan(PLANS / "yearly-proof.yaml").steps)
+    (directory / "answers").write_text(json.dumps({"parameters": parameters, "confirm": confirm}))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 import signal
 from collections.abc import Callable, Iterator
@@ -11,15 +10,10 @@ from pathlib import Path
 
 import click
 import pytest
-from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, pkcs12
 
 from fabric_controller.cli import cli as fabric_group
 from hsm_pool.cli.main import mhsm as mhsm_group
-from hsm_pool.cli.security_domain.ceremony_commands import PLANS
-from hsm_pool.tools import development_officers
-from hsm_pool.tools.ceremony_runner.plan import read_plan
 from mhsm.enclave.v1 import enclave_pb2
-from security_domain.officers import certificate_der, certificate_pem, load_private_key
 from tests.cli import outage_table
 from tests.cli.outage_table import Step
 from tests.selection import full_only
@@ -76,19 +70,6 @@ def _outage(pool: RunningPool, kind: str, down: int) -> Iterator[None]:
         yield
 
 
-def _write_inputs(officers: list[TestOfficer]) -> None:
-    for number, officer in enumerate(officers, start=1):
-        Path(f"{number}.crt").write_bytes(certificate_pem(officer.certificate_der))
-        encryption = BestAvailableEncryption(b"passphrase")
-        store = pkcs12.serialize_key_and_certificates(None, officer.key, None, None, encryption)
-        Path(f"{number}.p12").write_bytes(store)
-    Path("password").write_text("passphrase\n")
-    Path("seed.yaml").write_text("vaults: {seeded: {secrets: {db: one}}}")
-    parameters = {"security_domain": "domain", **{f"officer_{n}_key": f"{n}.p12" for n in (1, 2, 3)}}
-    confirm = ["continue"] * len(read_plan(PLANS / "yearly-proof.yaml").steps)
-    Path("answers").write_text(json.dumps({"parameters": parameters, "confirm": confirm}))
-
-
 def _run(pool: RunningPool, steps: list[Step], kind: str, down: int) -> None:
     values = {"down": down, "last": max({0, 1, 2} - {down}), "case": f"{kind}-{down}-{len(steps)}"}
     failures = []
@@ -106,12 +87,7 @@ def _run(pool: RunningPool, steps: list[Step], kind: str, down: int) -> None:
 
 @pytest.fixture(scope="module")
 def active_pool(make_pool: Callable[..., RunningPool]) -> RunningPool:
-    pool = make_pool(attended=False, options=("--activate", "--testing", "--payment"))
-    pool.officers = [
-        TestOfficer(certificate_der(key.with_suffix(".crt").read_bytes()), load_private_key(key.read_bytes()))
-        for key in sorted((pool.directory / development_officers.DIRECTORY).glob("*.key"))
-    ]
-    return pool
+    return make_pool(attended=False, options=("--activate", "--testing", "--payment"))
 
 
 @pytest.mark.pool
@@ -137,7 +113,7 @@ def test_operator_commands_work_without_one_partition(
 ) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("MHSM_DATA_DIR", str(active_pool.directory))
-    _write_inputs(active_pool.officers)
+    outage_table.write_inputs(tmp_path, outage_table.officers_in(active_pool.directory))
     active_pool.await_states(["SERVING"] * 3)
     with _outage(active_pool, kind, down):
         with active_pool.client() as client:  # a write waits for etcd's election and the old lease
@@ -160,7 +136,7 @@ def test_a_pool_is_activated_and_unlocked_without_one_partition(
     pool = make_pool()
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("MHSM_DATA_DIR", str(pool.directory))
-    _write_inputs(officers)
+    outage_table.write_inputs(tmp_path, officers)
     with _outage(pool, "killed", down):
         _run(pool, outage_table.NEW_POOL, "killed", down)
         _await_others(pool, down, "SERVING")

@@ -1,0 +1,82 @@
+"""Runs actions with the packages of one version. Reads JSON from standard input, and prints the outcomes.
+
+Each action runs in a fork of this process, because imports would dominate its duration.
+"""
+
+import gc
+import importlib
+import json
+import multiprocessing
+import os
+import signal
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+_ACTION_SECONDS = 150
+_PRELOADED = ("hsm_pool.cli.common.runner", "hsm_pool.client.pool", "hsm_pool.client.aio", "pytest")
+_context = multiprocessing.get_context("fork")
+
+
+def _call(function, words, errors):
+    os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
+    os.dup2(errors.fileno(), 2)
+    signal.alarm(_ACTION_SECONDS)
+    sys.argv = words
+    sys.exit(function())
+
+
+def _reason(errors):
+    try:
+        return json.loads(errors.splitlines()[-1])["error"]["reason"] or ""
+    except (ValueError, LookupError, TypeError):
+        return ""
+
+
+def _run_chain(functions, chain, output):
+    outcomes = {}
+    for name, words in chain:
+        with tempfile.TemporaryFile("w+", errors="replace") as file:
+            began = time.monotonic()
+            process = _context.Process(target=_call, args=(functions[words[0]], words, file))
+            process.start()
+            process.join()
+            seconds = time.monotonic() - began
+            file.seek(0)
+            errors = file.read()
+        result = f"exit {process.exitcode} {_reason(errors)}".strip() if process.exitcode else "ok"
+        outcomes[name] = {"result": result, "seconds": seconds, "errors": errors[-600:]}
+    output.write_text(json.dumps(outcomes))
+
+
+def main():
+    """Run the phases in order, the chains of a phase concurrently, and the actions of a chain in order."""
+    given = json.load(sys.stdin)
+    os.environ.update(given["environment"])
+    for module in _PRELOADED:
+        importlib.import_module(module)
+    functions = {}
+    for name, entry_point in given["scripts"].items():
+        module, _, function = entry_point.partition(":")
+        functions[name] = getattr(importlib.import_module(module), function)
+    gc.freeze()
+    outcomes = {}
+    with tempfile.TemporaryDirectory() as directory:
+        for chains in given["phases"]:
+            files = [Path(directory, str(number)) for number in range(len(chains))]
+            processes = [
+                _context.Process(target=_run_chain, args=(functions, chain, file))
+                for chain, file in zip(chains, files, strict=True)
+            ]
+            for process in processes:
+                process.start()
+            for process, file in zip(processes, files, strict=True):
+                process.join()
+                outcomes.update(json.loads(file.read_text()))
+                file.unlink()
+    json.dump(outcomes, sys.stdout)
+
+
+if __name__ == "__main__":
+    main()
