@@ -65,8 +65,7 @@ from hsm_pool.errors import InvalidField
 
 _IDENTITY_CREDENTIALS_PATH: Final = "/identity-credentials"
 _DROPPED_SELECTOR_PATH: Final = "/dropped-selector"
-NOTICE_PATHS: Final = (_DROPPED_SELECTOR_PATH, "/recorded-types")
-RUN_PATHS: Final = (_IDENTITY_CREDENTIALS_PATH, *NOTICE_PATHS)
+RUN_PATHS: Final = (_IDENTITY_CREDENTIALS_PATH, _DROPPED_SELECTOR_PATH, "/recorded-types")
 """The paths, at the cloud process's own URL, that ``mhsm run`` calls with the administrator's certificate."""
 _OWN_NAME: Final = "resource-manager"
 """The principal that asks the pool for its latest reset, which needs no role."""

@@ -151,6 +151,6 @@ def _credentials(connection: Connection, name: str) -> Mapping[str, str]:
         try:
             return tokens.principal_credentials(connection, name)
         except tokens.NoIssuer as error:
-            if isinstance(error, tokens.AdministratorDenied) or real_clock.monotonic() > deadline:
+            if real_clock.monotonic() > deadline:
                 raise CloudError(str(error)) from None
         time.sleep(_RETRY_SECONDS)

@@ -1,12 +1,21 @@
-"""The REST probe with which the token issuer asks a partition about the administrator's certificate."""
+"""How the token issuers of three machines learn whether the administrator's certificate is locked out.
+
+An issuer asks the partitions at ``PATH``. If none can tell, it issues a *provisional* token, which a
+partition accepts only while the administrator has its role.
+"""
 
 from __future__ import annotations
 
 from enum import StrEnum
 from typing import Final
 
+from joserfc.registry import HeaderParameter
+
 PATH: Final = "/_mhsm/administrator"
 PRINCIPAL: Final = "client/administrator"
+PROVISIONAL: Final = "mhsm_provisional"
+"""The claim of a provisional token. As a critical header, it makes firmware that would ignore it fail."""
+HEADERS: Final = {PROVISIONAL: HeaderParameter("provisional token", "bool")}
 
 
 class RoleState(StrEnum):

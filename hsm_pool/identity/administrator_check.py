@@ -9,23 +9,17 @@ import json
 import time
 import urllib.error
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
 from http import HTTPStatus
 from http.client import HTTPException
-from pathlib import Path
 from typing import Final
 
-from hsm_pool.client import hsm_routes
 from hsm_pool.common import issuer_server
 from hsm_pool.common.administrator_role import PATH, RoleState
 
-_WAIT_SECONDS: Final = 5.0
-"""Long enough for an etcd election."""
-_ATTEMPTS_MIN: Final = 2
-"""The first attempt can use up the wait on silent partitions, and only wakes an idle one."""
-_PROBE_SECONDS: Final = 1.5
-_FIRST_RETRY_SECONDS: Final = 0.01
-_RETRY_SECONDS_MAX: Final = 0.25
+_WAIT_SECONDS: Final = 2.5
+"""Long enough to ask an idle partition again after two silent ones, because the first probe only wakes it."""
+_PROBE_SECONDS: Final = 1.0
+_RETRY_SECONDS: Final = 0.05
 _BYTES_MAX: Final = 1024
 
 
@@ -46,40 +40,21 @@ def combine(states: Iterable[RoleState], partitions: int) -> RoleState:
 
 
 class AdministratorCheck:
-    """Probes the partitions' REST ``endpoints`` in order. Thread-safe.
+    """Probes the partitions' REST ``endpoints`` in order. Thread-safe."""
 
-    If the Managed HSM ``hsm_name`` of ``first_pool`` has two regions, those that run are probed instead.
-    """
-
-    def __init__(
-        self, endpoints: Sequence[str], ca_file: str, first_pool: Path | None = None, hsm_name: str = ""
-    ) -> None:
-        self._own_endpoints = endpoints
+    def __init__(self, endpoints: Sequence[str], ca_file: str) -> None:
+        self._endpoints = endpoints
         self._opener = issuer_server.opener(ca_file)
-        self._first_pool = first_pool
-        self._hsm_name = hsm_name.lower()
 
     def __call__(self) -> RoleState:
+        if len({endpoint.rpartition(":")[0] for endpoint in self._endpoints}) < 2:
+            return RoleState.GRANTED  # on one machine, the certificate's owner also has the issuer's keys
         deadline = time.monotonic() + _WAIT_SECONDS
-        delay = _FIRST_RETRY_SECONDS
-        attempts = 0
-        while attempts < _ATTEMPTS_MIN or time.monotonic() < deadline:
-            attempts += 1
-            endpoints = self._endpoints()
-            state = combine(map(self._probe, endpoints), len(endpoints))
-            if state is not RoleState.UNKNOWN:
+        while True:
+            state = combine(map(self._probe, self._endpoints), len(self._endpoints))
+            if state is not RoleState.UNKNOWN or time.monotonic() > deadline:
                 return state
-            time.sleep(delay)
-            delay = min(2 * delay, _RETRY_SECONDS_MAX)
-        return RoleState.UNKNOWN
-
-    def _endpoints(self) -> Sequence[str]:
-        regions: Sequence[hsm_routes.RegionRoute] = ()
-        if self._first_pool:
-            with suppress(OSError, ValueError, KeyError):  # the supervisor has not written the route yet
-                regions = hsm_routes.read(self._first_pool)[self._hsm_name].regions
-        running = [ports for region in regions if region.accepts_requests for ports in region.partitions]
-        return [f"127.0.0.1:{ports.rest}" for ports in running] or self._own_endpoints
+            time.sleep(_RETRY_SECONDS)
 
     def _probe(self, endpoint: str) -> RoleState:
         try:

@@ -4,10 +4,10 @@ The issuer stands in for Microsoft Entra ID and publishes its key set. The signi
 process's directory, so tokens stay valid when the pool restarts. Each machine of a pool runs one issuer, and
 all have the same keys and client secret.
 
-The administrator's client certificate can get a token for any name, while it may assign roles. Azure's
-clients use the client credentials flow (RFC 6749, 4.4). In that flow, the built-in development client
-authenticates with its secret. Any other client sends an existing token as a client assertion (RFC 7523), and
-receives a new token with the same expiry.
+The administrator's client certificate can get a token for any name; on three machines, only while it may
+assign roles. Azure's clients use the client credentials flow (RFC 6749, 4.4). In that flow, the built-in
+development client authenticates with its secret. Any other client sends an existing token as a client
+assertion (RFC 7523), and receives a new token with the same expiry.
 
 This process also runs the development attestation authority, and the service that copies backups to Azure
 Blob Storage. If it is started with ``--cloud``, the same port also serves the APIs of
@@ -43,18 +43,19 @@ from typing import Any
 from joserfc import jwt
 from joserfc.errors import JoseError
 from joserfc.jwk import ECKey
+from joserfc.jws import JWSRegistry
 
 from hsm_pool import limits
 from hsm_pool.client import development_client
 from hsm_pool.client.development_client import object_id
 from hsm_pool.cloud import internal_errors
-from hsm_pool.cloud.api import NOTICE_PATHS, RUN_PATHS, CloudApi, CloudHandler
+from hsm_pool.cloud.api import RUN_PATHS, CloudApi, CloudHandler
 from hsm_pool.cloud.messages import Request
 from hsm_pool.cloud.persistent_connections import PersistentHandler, PersistentServer
 from hsm_pool.cloud.settings import API_CERTIFICATE
 from hsm_pool.common import azure_hosts, development_authority, logs, open_files
 from hsm_pool.common import settings as settings_module
-from hsm_pool.common.administrator_role import PRINCIPAL, RoleState
+from hsm_pool.common.administrator_role import HEADERS, PRINCIPAL, PROVISIONAL, RoleState
 from hsm_pool.common.backup_job import JOBS_PATH, OVERLAP_HEADER
 from hsm_pool.common.settings import REQUESTED_RESOURCE_CLAIM, TokenIssuerSettings, listened_on
 from hsm_pool.common.threads import WorkerPool
@@ -91,6 +92,7 @@ _CONNECTIONS_MAX = 512
 """Connections that are being served, wait for their turn, or are idle."""
 _TLS_HANDSHAKE = b"\x16"
 """The first byte that a TLS client sends."""
+_REGISTRY = JWSRegistry(HEADERS, ["ES256"])
 _ADMINISTRATOR_PATHS = frozenset(
     {TOKEN_PATH, CREDENTIALS_PATH, _LIFETIME_PATH, attestation_authority.TOKEN_PATH, *RUN_PATHS}
 )
@@ -124,8 +126,10 @@ class Issuer:
     def key_set(self) -> dict[str, Any]:
         return {"keys": [self._key.as_dict(private=False)]}
 
-    def token(self, name: str, groups: list[str], resource: str = "") -> dict[str, Any]:
-        """Issue an access token for the principal ``name``.
+    def token(
+        self, name: str, groups: list[str], resource: str = "", role: RoleState = RoleState.GRANTED
+    ) -> dict[str, Any]:
+        """Issue an access token for the principal ``name``. ``role`` is that of the administrator who asks.
 
         The result also contains the principal's object id and group ids, for use in role assignments.
         """
@@ -141,6 +145,8 @@ class Issuer:
             "groups": [object_id(pool_id, f"group/{group}") for group in groups],
             **_requested(resource),
         }
+        if role is not RoleState.GRANTED:
+            claims[PROVISIONAL] = role.value
         found = {name: claims[name] for name in ("oid", "groups", "exp")}
         return {"access_token": self._sign(claims), "token_type": "Bearer", **found}
 
@@ -152,7 +158,7 @@ class Issuer:
         """
         now = int(time.time())
         try:
-            claims = jwt.decode(assertion, self._key, algorithms=["ES256"]).claims
+            claims = jwt.decode(assertion, self._key, registry=_REGISTRY).claims
         except JoseError:
             raise ValueError("client_assertion must be a token signed by this issuer") from None
         if claims["oid"] != client_id or claims["exp"] <= now:
@@ -187,8 +193,11 @@ class Issuer:
         return self._sign(claims), expires_at
 
     def _sign(self, claims: dict[str, Any]) -> str:
-        header = {"alg": "ES256", "kid": self._key.kid, "typ": "JWT"}
-        return jwt.encode(header, claims, self._key, algorithms=["ES256"])
+        header: dict[str, Any] = {"alg": "ES256", "kid": self._key.kid, "typ": "JWT"}
+        # Older firmware enforces no role if NOT_ENFORCED, so it may ignore the claim in that case.
+        if claims.get(PROVISIONAL) == RoleState.UNKNOWN:
+            header |= {"crit": [PROVISIONAL], PROVISIONAL: True}
+        return jwt.encode(header, claims, self._key, registry=_REGISTRY)
 
 
 def _token_response(token: str, seconds: int) -> dict[str, Any]:
@@ -340,7 +349,8 @@ class _Handler(PersistentHandler):
         if self.path not in _ADMINISTRATOR_PATHS:
             self._describe()
             return
-        if not self._admit_administrator():
+        role = self._admit_administrator()
+        if role is None:
             return
         if self.path in RUN_PATHS and self.server.cloud:
             response = self.server.cloud.handle(Request("POST", self.path, body=body), administrator=True)
@@ -366,7 +376,7 @@ class _Handler(PersistentHandler):
             self._send_json(400, {"error": "invalid_request"})
             return
         if self.path == TOKEN_PATH:
-            self._send_json(200, self.server.issuer.token(name, groups))
+            self._send_json(200, self.server.issuer.token(name, groups, role=role))
         elif self.server.cloud:
             principals = self.server.cloud.principals
             self._send_json(200, principals.credentials(principals.named(name)))
@@ -428,21 +438,19 @@ class _Handler(PersistentHandler):
         (client_id,), (secret,) = form["client_id"], form["client_secret"]
         return client_id, secret
 
-    def _admit_administrator(self) -> bool:
-        """Return whether the caller may use the administrator's paths. If not, send the error."""
+    def _admit_administrator(self) -> RoleState | None:
+        """Return the state of the caller's role if it may use this path. Otherwise send the error."""
         state = RoleState.DENIED
         if self._identity() == PRINCIPAL:
-            if self.path in NOTICE_PATHS:  # they grant nothing
-                return True
             with self.server.idle(self.connection):  # a slow partition must not delay other sign-ins
                 state = self.server.check_administrator()
         if state is RoleState.DENIED:
             self._send_json(403, {"error": "access_denied"})
-            return False
-        if state is RoleState.UNKNOWN:
+            return None
+        if state is RoleState.UNKNOWN and self.path != TOKEN_PATH:  # only an access token can be provisional
             self._send_json(503, {"error": "temporarily_unavailable"}, [("Retry-After", "1")])
-            return False
-        return True
+            return None
+        return state
 
     def _is_partition(self) -> bool:
         return self._identity().startswith("partition/")
@@ -500,9 +508,7 @@ def main() -> int:
     cloud = None
     if arguments.cloud:
         cloud = CloudApi(directory, settings, keys[0], arguments.pool_url, testing=arguments.testing)
-    # A supervisor that still runs release 1.4 passes only the pool's URL.
-    endpoints = arguments.rest or [arguments.pool_url.removeprefix("https://")]
-    check = AdministratorCheck(endpoints, settings.identity.ca_file, arguments.first_pool, arguments.hsm_name)
+    check = AdministratorCheck(arguments.rest, settings.identity.ca_file)
     server = _Server(issuer, BackupCourier(work), check, arguments.pool_url, cloud)
     thread = threading.Thread(target=server.serve_forever, name="cloud-listener")
     thread.start()

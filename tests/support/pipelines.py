@@ -10,4 +10,4 @@ from hsm_pool.partition.services.pipeline.pipeline import RequestPipeline
 
 def pipeline_without_roles(log: AuditLog, queues: CallQueues | None = None) -> RequestPipeline:
     """Return a pipeline whose role check passes every caller."""
-    return RequestPipeline(0, log, lambda _: None, to_typed_error, queues)
+    return RequestPipeline(0, log, lambda _: None, to_typed_error, queues, lambda _: None)

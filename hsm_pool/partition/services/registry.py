@@ -50,8 +50,14 @@ class Services:
         attestations = AttestationVerifier(settings.attestation_authorities, token_issuer=token_issuer)
         self.queues = CallQueues()
         self.translate = ErrorTranslator(partition)
+        self.administrator = Administrator(partition)
         pipeline = partial(
-            RequestPipeline, settings.index, partition.audit.log, RoleCheck(partition), self.translate
+            RequestPipeline,
+            settings.index,
+            partition.audit.log,
+            RoleCheck(partition),
+            self.translate,
+            check_provisional=self.administrator.check_provisional,
         )
         self.pipeline = pipeline(self.queues)
         """The pipeline of every API that clients call."""
@@ -68,7 +74,6 @@ class Services:
         self.crypto = Crypto(partition, self.external_keys)
         self.secure_wraps = SecureWraps(partition, attestations)
         self.roles = Roles(partition)
-        self.administrator = Administrator(partition)
         self.settings = PoolSettings(partition)
         self.vaults = Vaults(partition)
         self.events = VaultEvents(partition)

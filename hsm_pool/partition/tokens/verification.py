@@ -19,6 +19,7 @@ from joserfc.jwk import GuestProtocol
 from joserfc.jws import JWSRegistry
 
 from hsm_pool import limits
+from hsm_pool.common.administrator_role import HEADERS, PROVISIONAL
 from hsm_pool.common.guids import GUID
 from hsm_pool.common.settings import (
     POLICY_EXEMPT_CLAIM,
@@ -37,7 +38,7 @@ ALGORITHMS = ("RS256", "ES256")
 _CACHED_MAX = 1_024
 """The maximum number of cached verification results."""
 # Unknown header parameters are ignored, as RFC 7515 requires.
-_REGISTRY = JWSRegistry(algorithms=list(ALGORITHMS), strict_check_header=False)
+_REGISTRY = JWSRegistry(HEADERS, algorithms=list(ALGORITHMS), strict_check_header=False)
 
 
 class Bearer(NamedTuple):
@@ -63,6 +64,8 @@ class Bearer(NamedTuple):
     """The ``appid`` claim, or ``azp`` in a version 2 token; "" unless it is a GUID."""
     policy_exempt: bool = False
     """Whether Azure Policy must not deny the caller's writes of objects."""
+    is_provisional: bool = False
+    """Whether the token is valid only while the administrator's certificate has its role."""
 
 
 def _public_address(claims: dict[str, Any]) -> str:
@@ -136,6 +139,7 @@ class TokenVerifier:
             else "",
             # Only the simulated tenant, whose tokens may have any audience, can grant an exemption.
             policy_exempt=self._any_audience and claims.get(POLICY_EXEMPT_CLAIM) is True,
+            is_provisional=PROVISIONAL in claims,
         )
         if self._keys.age() == (fetched_at, True):  # otherwise the keys changed during verification
             if len(self._cache) >= _CACHED_MAX:
@@ -178,8 +182,8 @@ def verified_claims(token: str, keys: IssuerKeys, issuer: str, now: float) -> di
         raise
     except (JoseError, ValueError, TypeError, KeyError, RecursionError):
         raise Unauthenticated("the token is malformed or was not signed by the configured issuer") from None
-    if "crit" in decoded.header:
-        raise Unauthenticated("the token's header must not require extensions (crit)")
+    if decoded.header.get("crit", [PROVISIONAL]) != [PROVISIONAL]:
+        raise Unauthenticated("the token's header must not require unknown extensions (crit)")
     claims, skew = decoded.claims, limits.TOKEN_SKEW_SECONDS
     if claims.get("iss") != issuer:
         raise Unauthenticated("the token's iss claim must be the configured issuer")

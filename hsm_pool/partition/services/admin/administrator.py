@@ -1,4 +1,4 @@
-"""Tells the token issuer whether the administrator's certificate still has its role."""
+"""Decides whether the administrator's certificate has its role, for issuers and provisional tokens."""
 
 from __future__ import annotations
 
@@ -12,8 +12,12 @@ from hsm_pool.partition.core.state import View
 from hsm_pool.partition.deadline import Deadline, WouldBlock
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.status import PartitionState
-from hsm_pool.partition.services.pipeline.call import wall_time_ms
+from hsm_pool.partition.services.pipeline.call import Call, wall_time_ms
+from hsm_pool.partition.services.pipeline.operations import CEREMONY_SERVICE
 from hsm_pool.partition.store.peers import Stopped
+
+_STATUS_SERVICES = ("/grpc.health.v1.Health/", "/mhsm.pool.v1.PoolService/")
+"""They need no role, and must also respond while the roles cannot be read."""
 
 
 class Administrator:
@@ -33,6 +37,21 @@ class Administrator:
             return self._partition.serving().replica.read(_decide, Deadline(math.inf, inline=True)).value
         except (MHSMError, WouldBlock, Stopped):
             return RoleState.UNKNOWN
+
+    def check_provisional(self, call: Call) -> None:
+        """Raise PermissionDenied for a call with a provisional token if the administrator is locked out."""
+        rule = call.rule
+        if rule.method.startswith(_STATUS_SERVICES):
+            return
+        serving = self._partition.holding_keys()
+        if serving is None:
+            # A stream that opened now would still be open when the roles can be read.
+            if rule.actions and not rule.method.startswith(CEREMONY_SERVICE):
+                raise self._partition.refusal()
+        elif serving.replica.read(_decide, call.deadline, PRINCIPAL).value is RoleState.DENIED:
+            raise PermissionDenied(
+                f"the token is provisional, and {PRINCIPAL}, which requested it, may no longer assign roles"
+            )
 
 
 def _decide(view: View) -> RoleState:

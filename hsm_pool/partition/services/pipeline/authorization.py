@@ -38,6 +38,8 @@ class Caller:
     """The client id in the caller's token, for the audit log."""
     policy_exempt: bool = False
     """Whether the caller's token exempts its writes of objects from Azure Policy."""
+    is_provisional: bool = False
+    """Whether the caller's token is valid only while the administrator's certificate has its role."""
 
 
 def identify(uris: list[str], pool_id: str) -> Caller:

@@ -75,4 +75,5 @@ def _caller(bearer: Bearer) -> Caller:
         trusted_service=bearer.trusted_service,
         application_id=bearer.application_id,
         policy_exempt=bearer.policy_exempt,
+        is_provisional=bearer.is_provisional,
     )

@@ -111,7 +111,8 @@ class RequestPipeline:
     """Runs each request through authorization, admission control and auditing. Thread-safe.
 
     ``check_roles`` raises if the caller's roles do not allow a call. ``queues`` is None for the pool's
-    internal listeners, whose calls must not wait behind clients.
+    internal listeners, whose calls must not wait behind clients. ``check_provisional`` raises if the caller's
+    provisional token is not valid.
     """
 
     def __init__(
@@ -121,12 +122,14 @@ class RequestPipeline:
         check_roles: Callable[[Call], None],
         translate: Translate,
         queues: CallQueues | None,
+        check_provisional: Callable[[Call], None],
     ) -> None:
         self._partition = partition
         self._audit_log = audit_log
         self._check_roles = check_roles
         self._translate = translate
         self._queues = queues
+        self._check_provisional = check_provisional
 
     def execute(
         self,
@@ -181,6 +184,8 @@ class RequestPipeline:
                 call.deadline = _queue_deadline(request.deadline)
                 if call.rule.actions:
                     self._check_roles(call)
+                if call.identity.is_provisional:
+                    self._check_provisional(call)
                 if self._queues is not None:
                     stack.enter_context(self._queues.stream(request.caller.uri, call.rule.load))
             except Exception as error:  # noqa: BLE001 - translated
@@ -250,6 +255,8 @@ class RequestPipeline:
                 body.check_capacity()  # the caller's other calls may have completed while this one waited
             if rule.actions:
                 self._check_roles(call)
+            if call.identity.is_provisional:
+                self._check_provisional(call)
             call.deadline = _operation_deadline(rule, deadline, admitted)
             return handler(call)
 
@@ -271,6 +278,8 @@ class RequestPipeline:
         try:
             if rule.actions and not rule.scoped:
                 self._check_roles(call)
+            if call.identity.is_provisional:
+                self._check_provisional(call)
             return handler(call)
         except RequestError:
             if rule.scoped:

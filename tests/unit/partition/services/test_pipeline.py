@@ -53,7 +53,7 @@ class Probe:
         self._trace(self.queues, "check", "queue")
         self._trace(self.queues, "slot", "slot")
         self.pipeline = RequestPipeline(
-            0, self.log, lambda _: self._step("roles"), to_typed_error, self.queues
+            0, self.log, lambda _: self._step("roles"), to_typed_error, self.queues, lambda _: None
         )
 
     def _step(self, name: str) -> None:
