@@ -43,6 +43,7 @@ from hsm_pool.common.compat_rules import (
     REGION_LAG,
 )
 from hsm_pool.errors import MHSMError, VaultNotFound
+from hsm_pool.node.supervision.processes import state_of
 
 if TYPE_CHECKING:
     from hsm_pool.client.pool import Pool
@@ -52,6 +53,8 @@ _FINDINGS_TIMEOUT_SECONDS: Final = 3.0
 _FETCH_ERRORS: Final = (tokens.NoIssuer, OSError, ValueError, http.client.HTTPException)
 _FINDINGS_ATTEMPTS_MAX: Final = 2
 """An incomplete report is requested again, because a busy partition may have missed the short timeout."""
+_PAUSED: Final = "T"
+"""The state of a process after SIGSTOP."""
 _FINDINGS_BYTES_MAX: Final = 4 * 1024 * 1024
 _SHOWN_NOTICES: Final = (
     BACKUP_OUTSIDE_STORE.name,
@@ -86,22 +89,35 @@ def warn_of_dropped_selector(connection: Connection, since_ms: int, run_id: str)
 def _fetch_findings(connection: Connection, since_ms: int, run_id: str) -> dict[str, Any]:
     """Return the reports of the running regions as one."""
     assert connection.rest
-    urls = [connection.rest.url]
+    paused = _paused_partitions(connection)
+    urls = {connection.rest.url: paused}
+    if paused:  # the shared port also assigns connections to a paused partition
+        running = [entry for entry in connection.partitions if entry.index not in paused]
+        if not running:
+            raise OSError("all partitions are paused")
+        urls = {f"https://{running[0].rest_endpoint}": paused}
     if connection.gateway and Path(connection.data_directory, region_files.DIRECTORY).exists():
         hsm = routes.read(Path(connection.data_directory, routes.FILE)).hsms[
             connection.gateway.hsm_name.lower()
         ]
         host = connection.rest.url.rpartition(":")[0]
-        urls = [f"{host}:{region.port}" for region in hsm.regions if region.accepts_requests] or urls
+        urls = {f"{host}:{region.port}": [] for region in hsm.regions if region.accepts_requests} or urls
     merged: dict[str, Any] = {"findings": [], "notices": [], "missing_partitions": [], "discarded": 0}
-    for url in urls:
-        report = _fetch_report(connection, f"{url}/_mhsm/compat/findings?since={since_ms}&run={run_id}")
+    for url, skipped in urls.items():
+        query = f"since={since_ms}&run={run_id}&skip={','.join(map(str, skipped))}"
+        report = _fetch_report(connection, f"{url}/_mhsm/compat/findings?{query}", skipped)
         for name in merged.keys() & report.keys():
             merged[name] += report[name]
     return merged | {"missing_partitions": sorted(set(merged["missing_partitions"]))}
 
 
-def _fetch_report(connection: Connection, url: str) -> dict[str, Any]:
+def _paused_partitions(connection: Connection) -> list[int]:
+    """Return the partitions that would only delay the report until its timeout."""
+    states = {entry.index: state_of(entry.process_ids.get("partition")) for entry in connection.partitions}
+    return [index for index, state in states.items() if state == _PAUSED]
+
+
+def _fetch_report(connection: Connection, url: str, skipped: Sequence[int]) -> dict[str, Any]:
     assert connection.rest
     token = tokens.development_token(connection, "administrator")["access_token"]
     request = urllib.request.Request(url, headers={"Authorization": f"Bearer {token}"})  # noqa: S310 - https
@@ -109,7 +125,7 @@ def _fetch_report(connection: Connection, url: str) -> dict[str, Any]:
     for _ in range(_FINDINGS_ATTEMPTS_MAX):
         with opener.open(request, timeout=_FINDINGS_TIMEOUT_SECONDS) as response:
             report: dict[str, Any] = json.loads(response.read(_FINDINGS_BYTES_MAX))
-        if not report["missing_partitions"]:
+        if set(report["missing_partitions"]) <= set(skipped):
             break
     return report
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from collections.abc import Collection
 from typing import Any
 
 import grpc
@@ -43,12 +44,12 @@ class PeerBroadcast:
         self._closed = False
 
     def call(
-        self, method: str, request: Any, deadline: Deadline, seconds: float
+        self, method: str, request: Any, deadline: Deadline, seconds: float, skipped: Collection[int] = ()
     ) -> tuple[list[Any], list[int]]:
         """Send a request to all other partitions in parallel, and wait up to ``seconds`` for their responses.
 
         Return the list of responses, and the indexes of the partitions that failed or did not respond in
-        time.
+        time. The ``skipped`` partitions are not called, and count as failed.
 
         Raises:
             WouldBlock: The call is running on a thread that must not block.
@@ -58,18 +59,20 @@ class PeerBroadcast:
         def send(stub: peer_pb2_grpc.PeerServiceStub) -> Any:
             return getattr(stub, method)(request, timeout=until.remaining())
 
-        responses, missing = [], []
+        responses = []
+        missing = [index for index in self._stubs if index in skipped]
+        stubs = {index: stub for index, stub in self._stubs.items() if index not in skipped}
         with deadline.idle():
             with self._lock:
                 if self._closed:
                     return [], list(self._stubs)
-                pending = {index: self._workers.submit(send, stub) for index, stub in self._stubs.items()}
+                pending = {index: self._workers.submit(send, stub) for index, stub in stubs.items()}
             for index, future in pending.items():
                 try:
                     responses.append(future.result())
                 except (grpc.RpcError, ValueError):  # a closed channel raises ValueError
                     missing.append(index)
-        return responses, missing
+        return responses, sorted(missing)
 
     def close(self) -> None:
         with self._lock:

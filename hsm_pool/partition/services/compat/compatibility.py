@@ -110,11 +110,11 @@ class Compatibility:
         if call.identity.principals[0] != self._reporter:
             raise PermissionDenied("only the simulated Resource Manager may record findings")
 
-    def report(self, call: Call, since_ms: int, run_id: str = "") -> Report:
+    def report(self, call: Call, since_ms: int, run_id: str = "", skipped: Sequence[int] = ()) -> Report:
         """Return the compatibility rule violations that all partitions have recorded since ``since_ms``."""
         self.authorize(call)
         request = peer_pb2.GetFindingsRequest(since_ms=since_ms, run_id=run_id)
-        responses, missing = self._peers.call("GetFindings", request, call.deadline, _REPORT_SECONDS)
+        responses, missing = self._peers.call("GetFindings", request, call.deadline, _REPORT_SECONDS, skipped)
         responses.append(self.own_findings(request))
         found = findings.merge(
             Finding(entry.rule, entry.vault, entry.message, entry.count, entry.first_ms, entry.last_ms)

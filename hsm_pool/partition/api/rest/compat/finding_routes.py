@@ -33,7 +33,11 @@ class FindingRoutes:
         since = request.parameter("since") or "0"
         if not (since.isascii() and since.isdigit() and len(since) <= _TIME_DIGITS_MAX):
             raise InvalidField("since must be a Unix time in milliseconds", field="since")
-        report = self._compatibility.report(request.call, int(since), request.parameter("run"))
+        skipped = request.parameter("skip").split(",") if request.parameter("skip") else []
+        if not set(skipped) <= set(map(str, range(limits.PARTITIONS))):
+            raise InvalidField("skip must be partition indexes, separated by commas", field="skip")
+        run_id = request.parameter("run")
+        report = self._compatibility.report(request.call, int(since), run_id, list(map(int, skipped)))
         return Response(
             {
                 "findings": [_document(finding) for finding in report.findings],
