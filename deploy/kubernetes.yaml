@@ -98,7 +98,7 @@ spec:
           # Ready means that the partition serves keys. There is no liveness probe: a restart does not unlock it.
           readinessProbe:
             exec:
-              command: ["python", "-m", "hsm_pool.node.readiness", "--data-dir", "/var/lib/mhsm/pool"]
+              command: ["python", "-P", "-m", "hsm_pool.node.readiness", "--data-dir", "/var/lib/mhsm/pool"]
             periodSeconds: 5
             timeoutSeconds: 5
             failureThreshold: 2

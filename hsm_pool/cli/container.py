@@ -19,6 +19,7 @@ from typing import Final
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.client.connection import NoConnection, default_data_directory, load_running
 from hsm_pool.client.shared_rest_port import SharedPortConnection
+from hsm_pool.common import interpreter
 
 DEPLOYED: Final = Path("/var/lib/mhsm/pool")
 """The path at which deploy/compose.yaml and deploy/kubernetes.yaml mount one machine's data directory."""
@@ -38,7 +39,7 @@ def serve() -> None:
     """Run the pool until SIGTERM."""
     _check_programs()
     if DEPLOYED.exists():
-        command = [sys.executable, "-m", "hsm_pool.node.supervisor", "--data-dir", str(DEPLOYED)]
+        command = interpreter.module_command("hsm_pool.node.supervisor", "--data-dir", str(DEPLOYED))
         os.execv(command[0], command)  # noqa: S606
     from hsm_pool.cli import main
 
@@ -88,7 +89,7 @@ def _start_console() -> None:
     address = up_options.read_variable("MHSM_LISTEN") or str(_DEFAULTS["listen"])
     console = ["console", "--no-browser", "--listen", address, "--port", port]
     subprocess.Popen(
-        with_parent_death_signal([sys.executable, "-P", "-m", "hsm_pool.cli", *console]),
+        with_parent_death_signal(interpreter.module_command("hsm_pool.cli", *console)),
         stdin=subprocess.DEVNULL,
         env={name: value for name, value in os.environ.items() if name != "MHSM_CLIENT_SECRET"},
     )

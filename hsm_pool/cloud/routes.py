@@ -8,7 +8,6 @@ from __future__ import annotations
 import json
 import re
 import socket
-import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from fnmatch import fnmatchcase
@@ -19,7 +18,7 @@ from typing import Final
 from hsm_pool.client import hsm_routes
 from hsm_pool.cloud.private_network import Origin
 from hsm_pool.cloud.settings import BLOB_DOMAIN, PROBE_DOMAINS
-from hsm_pool.common import azure_hosts
+from hsm_pool.common import azure_hosts, interpreter
 from hsm_pool.common.atomic_write import write_atomically
 
 # Clients read this part of the table too, and cannot import this package.
@@ -230,4 +229,4 @@ def gateway_command(
             f"--private-credential={origin.credential_file}",
             f"--public-address={origin.public_address}",
         ]
-    return [sys.executable, "-P", "-m", "hsm_pool.cloud.gateway", *options]
+    return interpreter.module_command("hsm_pool.cloud.gateway", *options)

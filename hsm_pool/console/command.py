@@ -20,6 +20,7 @@ from hsm_pool.cli.common.input_files import read_token
 from hsm_pool.cli.common.options import EXISTING_FILE, data_directory_option, json_option
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.common.terminal import echo
+from hsm_pool.common import interpreter
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp
@@ -139,7 +140,7 @@ def _open_browser(url: str) -> None:
     if sys.platform == "linux" and not {"DISPLAY", "WAYLAND_DISPLAY", "BROWSER"} & os.environ.keys():
         return
     quiet = subprocess.DEVNULL
-    command = [sys.executable, "-P", "-m", "webbrowser", "-t", url]
+    command = interpreter.module_command("webbrowser", "-t", url)
     subprocess.Popen(command, stdin=quiet, stdout=quiet, stderr=quiet, start_new_session=True)
 
 

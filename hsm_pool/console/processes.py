@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import json
 import subprocess
-import sys
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
 
 from hsm_pool.cli.common.exit_codes import UNKNOWN, Failure
+from hsm_pool.common import interpreter
 
 _MODULES: Final = {"mhsm": "hsm_pool.cli", "mhsm-fabric": "fabric_controller"}
 _TIMEOUT_SECONDS: Final = 60.0
@@ -20,7 +20,7 @@ def run(words: Sequence[str], data_directory: Path, seconds: float = _TIMEOUT_SE
     arguments = [*words[1:], "--data-dir", str(data_directory), "--json"]
     try:
         done = subprocess.run(
-            [sys.executable, "-P", "-m", _MODULES[words[0]], *arguments],
+            interpreter.module_command(_MODULES[words[0]], *arguments),
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,

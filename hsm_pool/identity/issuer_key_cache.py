@@ -9,7 +9,6 @@ refreshing it.
 from __future__ import annotations
 
 import json
-import sys
 import time
 import urllib.parse
 from contextlib import suppress
@@ -19,7 +18,7 @@ from typing import Any, Final
 
 from hsm_pool import limits
 from hsm_pool.client.data_directory import DirectoryRefused, pool_settings
-from hsm_pool.common import timestamps
+from hsm_pool.common import interpreter, timestamps
 from hsm_pool.common.atomic_write import remove_temporary_files, write_atomically
 from hsm_pool.common.regular_files import read_own_file, set_directory_owner
 
@@ -112,7 +111,7 @@ class KeyCache:
             write_atomically(copy, Path(source.ca_file).read_bytes(), _PUBLIC)
             arguments["ca_file"] = str(copy)
         options = ["--data-dir", str(self._data_directory), "--source", json.dumps(arguments)]
-        return [sys.executable, "-m", "hsm_pool.identity.issuer_key_fetcher", *options]
+        return interpreter.module_command("hsm_pool.identity.issuer_key_fetcher", *options)
 
     def give_to(self, user: int) -> None:
         """Make ``user`` the owner of the cache directory, so that the key fetcher can run as that user.

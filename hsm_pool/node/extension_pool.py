@@ -17,6 +17,7 @@ from typing import Final
 from hsm_pool.client import data_directory, nested_pools, node_settings
 from hsm_pool.client.region_files import RegionFiles
 from hsm_pool.cloud import settings as cloud_settings
+from hsm_pool.common import interpreter
 from hsm_pool.common import settings as settings_module
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.regular_files import read_own_file
@@ -118,8 +119,8 @@ def main() -> None:
         prepare(files, arguments.region, arguments.primary_region)
     except (OSError, ValueError, data_directory.DirectoryRefused) as error:
         sys.exit(str(error))
-    command = [sys.executable, "-m", "hsm_pool.node.supervisor", "--data-dir", str(files.extension)]
-    os.execv(sys.executable, command)  # noqa: S606
+    command = interpreter.module_command("hsm_pool.node.supervisor", "--data-dir", str(files.extension))
+    os.execv(command[0], command)  # noqa: S606
 
 
 if __name__ == "__main__":

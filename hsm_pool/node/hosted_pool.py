@@ -17,6 +17,7 @@ from hsm_pool import limits
 from hsm_pool.client import data_directory, development_client, nested_pools, node_settings
 from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.cloud.resource_manager import state
+from hsm_pool.common import interpreter
 from hsm_pool.node.etcd import etcd_binary
 from hsm_pool.node.provisioning import cloud_certificates, layout, stored_rest_formats
 from hsm_pool.node.supervision import firewall_files, policy_copies
@@ -82,8 +83,8 @@ def main() -> None:
         etcd_binary.EtcdUnusable,
     ) as error:
         sys.exit(f"{arguments.name}: {error}")
-    command = [sys.executable, "-m", "hsm_pool.node.supervisor", "--data-dir", str(directory)]
-    os.execv(sys.executable, command)  # noqa: S606
+    command = interpreter.module_command("hsm_pool.node.supervisor", "--data-dir", str(directory))
+    os.execv(command[0], command)  # noqa: S606
 
 
 if __name__ == "__main__":

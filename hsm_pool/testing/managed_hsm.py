@@ -7,7 +7,6 @@ import os
 import secrets
 import signal
 import subprocess
-import sys
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -21,7 +20,7 @@ from hsm_pool.client import azure_environment, development_client, tokens
 from hsm_pool.client.command_failures import ETCD_UNUSABLE, reason_in
 from hsm_pool.client.connection import Connection, RestConnection, load_connection
 from hsm_pool.client.pool import Pool
-from hsm_pool.common import azure_hosts
+from hsm_pool.common import azure_hosts, interpreter
 from hsm_pool.errors import PurgeProtected, VaultNotFound, VaultReadOnly
 from hsm_pool.seed import default_administrators
 from hsm_pool.testing.vaults import KeyVault
@@ -344,8 +343,7 @@ class Chaos:
 
 
 def _mhsm(*arguments: str) -> str:
-    # -P keeps modules in the tests' directory from being imported.
-    command = [sys.executable, "-P", "-m", "hsm_pool.cli", *arguments, "--json"]
+    command = interpreter.module_command("hsm_pool.cli", *arguments, "--json")
     timeout = _COMMAND_SECONDS
     if os.environ.get("MHSM_START_TIMEOUT"):  # mhsm up validates it, and may wait that long several times
         timeout += 3 * limits.START_SECONDS_MAX

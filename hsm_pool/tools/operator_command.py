@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import json
 import subprocess
-import sys
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 from hsm_pool.client.command_failures import STILL_STARTING, UNREACHABLE, reason_in
+from hsm_pool.common import interpreter
 from hsm_pool.tools.interruption import defer_signals
 
 
@@ -47,7 +47,7 @@ def _run(arguments: tuple[str, ...]) -> tuple[int, str, str]:
     """Run an mhsm command with --json, and return its exit code, standard output and standard error."""
     # Use a separate process group, so that Ctrl-C reaches only the calling program.
     with subprocess.Popen(
-        [sys.executable, "-m", "hsm_pool.cli", *arguments, "--json"],
+        interpreter.module_command("hsm_pool.cli", *arguments, "--json"),
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         text=True,

@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import IO, Final
 
 from hsm_pool import limits
+from hsm_pool.common import interpreter
 from hsm_pool.node.supervision.processes import bound_to_parent
 from hsm_pool.tools.interruption import interruptible
 
@@ -134,7 +135,7 @@ class _Runner:
     def start_service(self, command: str, changes: Changes) -> None:
         self.stop_service()
         keeper = subprocess.Popen(
-            [sys.executable, "-P", "-m", "hsm_pool.tools.service_keeper", command],
+            interpreter.module_command("hsm_pool.tools.service_keeper", command),
             env=_environment(changes),
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,

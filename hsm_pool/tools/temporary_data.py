@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
+from hsm_pool.common import interpreter
 from hsm_pool.node.supervision.process_facts import stop_pool
 
 _CLEANUP: Final = 'read -r action; directory=$1; shift; "$@"; [ "$action" = keep ] || rm -rf "$directory"'
@@ -26,7 +27,7 @@ def cleanup_process(directory: Path, pool: Path, *, keep_files: bool = True) -> 
         keep_files: If false, ``directory`` is also removed when the block ends.
     """
     cleanup = subprocess.Popen(
-        ["/bin/sh", "-c", _CLEANUP, "sh", str(directory), sys.executable, "-P", "-m", __name__, str(pool)],
+        ["/bin/sh", "-c", _CLEANUP, "sh", str(directory), *interpreter.module_command(__name__, str(pool))],
         stdin=subprocess.PIPE,
         stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,

@@ -93,7 +93,7 @@ def test_kubernetes_uses_a_local_image_and_probes_partition_readiness() -> None:
         assert entry["image"].partition(":")[2] not in {"", "latest"}
         assert entry["imagePullPolicy"] == "IfNotPresent"
     (machine,) = pod["containers"]
-    assert machine["readinessProbe"]["exec"]["command"][:3] == ["python", "-m", readiness.__name__]
+    assert machine["readinessProbe"]["exec"]["command"][:4] == ["python", "-P", "-m", readiness.__name__]
     assert "livenessProbe" not in machine
     services = {found["metadata"]["name"]: found["spec"] for found in objects if found["kind"] == "Service"}
     assert services["hsm"]["publishNotReadyAddresses"]

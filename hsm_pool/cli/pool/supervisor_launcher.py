@@ -5,13 +5,12 @@ from __future__ import annotations
 import os
 import socket
 import subprocess
-import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.common import process_environment
+from hsm_pool.common import interpreter, process_environment
 from hsm_pool.node.forking import launch
 from hsm_pool.node.supervision import processes
 from hsm_pool.tools.interruption import defer_signals
@@ -38,7 +37,7 @@ class SupervisorLauncher:
 
     def start(self, options: Sequence[str], log: int, *, attached: bool) -> subprocess.Popen[bytes]:
         """Start the supervisor. An ``attached`` one is killed when this process exits."""
-        command = [sys.executable, "-m", *self._arguments, *options]
+        command = interpreter.module_command(*self._arguments, *options)
         variables = os.environ | self._variables
         if ca_file := variables.get("SSL_CERT_FILE"):  # the supervisor has another working directory
             variables["SSL_CERT_FILE"] = str(Path(ca_file).absolute())
@@ -66,7 +65,7 @@ class SupervisorLauncher:
         variables = processes.minimal_environment() | self._variables
         processes.drop_relative_import_paths(variables)
         # The template ignores its arguments. They let process_facts.stop_pool find it.
-        command = [sys.executable, "-m", "hsm_pool.node.template", *self._arguments, _PADDING]
+        command = interpreter.module_command("hsm_pool.node.template", *self._arguments, _PADDING)
         channel, template_end = launch.create_channel()
         with template_end:
             self._template = _spawn(command, variables, template_end.fileno(), subprocess.DEVNULL), channel

@@ -14,6 +14,7 @@ from hsm_pool.cli.common import programs
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.cli.pool import prerequisites
+from hsm_pool.common import interpreter
 from hsm_pool.node.supervision.processes import with_parent_death_signal
 from hsm_pool.tools.interruption import interruptible
 from hsm_pool.tools.temporary_data import temporary_data_directory
@@ -64,7 +65,7 @@ def reusable_pool(name: str | None, seed_file: Path | None, options: Sequence[st
 def _start(directory: Path, name: str | None, options: Sequence[str], seed: Seed | None = None) -> list[str]:
     """Run ``mhsm up``, and return its warnings. Exit if it fails."""
     command = [
-        *(sys.executable, "-P", "-m", "hsm_pool.cli.pool.with_loaded_seed" if seed else "hsm_pool.cli"),
+        *interpreter.module_command("hsm_pool.cli.pool.with_loaded_seed" if seed else "hsm_pool.cli"),
         "up",
         "--ignore-env",
         "--activate",

@@ -24,6 +24,7 @@ from hsm_pool.cli.common.runner import failure_of, typed_errors
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.cli.pool import cloud_options, prerequisites
 from hsm_pool.client.data_directory import DirectoryRefused
+from hsm_pool.common import interpreter
 
 if TYPE_CHECKING:
     from hsm_pool.tools.chaos.plan import Plan
@@ -358,7 +359,7 @@ def _become_root() -> None:
     from hsm_pool.tools.chaos.hosts import as_root
 
     if prefix := as_root():
-        os.execvp(prefix[0], [*prefix, sys.executable, *sys.orig_argv[1:]])  # noqa: S606
+        os.execvp(prefix[0], [*prefix, *interpreter.own_command()])  # noqa: S606
 
 
 def _run(plan: Plan, data_dir: Path | None, output: Path | None, *, as_json: bool) -> Result:

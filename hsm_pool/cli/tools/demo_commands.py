@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import os
-import sys
 from pathlib import Path
 from typing import NoReturn
 
 import click
 
 from hsm_pool.cli.pool import prerequisites
+from hsm_pool.common import interpreter
 from hsm_pool.limits import KEYS_MAX
 
 _json = click.option(
@@ -66,6 +66,6 @@ def rehearse(keys: int, seed: int | None, keep: Path | None, as_json: bool) -> N
 def _exec_module(module: str, options: dict[str, object], *, as_json: bool) -> NoReturn:
     """Replace this process with ``python -m module``, which then handles signals, output and exit code."""
     given = [text for name, value in options.items() if value is not None for text in (name, str(value))]
-    # -P and PYTHONSAFEPATH keep modules in the current directory from being imported.
-    arguments = [sys.executable, "-P", "-m", module, *given, *(["--json"] if as_json else [])]
-    os.execve(sys.executable, arguments, {**os.environ, "PYTHONSAFEPATH": "1"})  # noqa: S606
+    arguments = interpreter.module_command(module, *given, *(["--json"] if as_json else []))
+    # With the variable, the scripts that the module runs do not import from the working directory either.
+    os.execve(arguments[0], arguments, {**os.environ, "PYTHONSAFEPATH": "1"})  # noqa: S606

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import os
-import sys
 from contextlib import suppress
 from pathlib import Path
 
 import click
+
+from hsm_pool.common import interpreter
 
 
 @click.command(context_settings={"ignore_unknown_options": True}, add_help_option=False)
@@ -19,7 +20,8 @@ def fabric(arguments: tuple[str, ...]) -> None:
     """
     if arguments[:1] in {("patch",), ("replace",), ("resume",), ("rollback",)}:
         _renew_repository(arguments)
-    os.execv(sys.executable, [sys.executable, "-P", "-m", "fabric_controller", *arguments])  # noqa: S606
+    command = interpreter.module_command("fabric_controller", *arguments)
+    os.execv(command[0], command)  # noqa: S606
 
 
 def _renew_repository(arguments: tuple[str, ...]) -> None:

@@ -19,6 +19,7 @@ from hsm_pool.cli.common.options import data_directory_option, directory_options
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.client.connection import Connection, NoClient, load_running
+from hsm_pool.common import interpreter
 
 _MODULE: Final = "pkcs11/p11-kit-client.so"
 _LIBRARY_DIRECTORIES: Final = ("/usr/lib/*", "/usr/lib64", "/usr/lib", "/usr/local/lib", "/opt/homebrew/lib")
@@ -160,7 +161,7 @@ def setup(
     home, module = Path(connection.data_directory), client_module()
     pin_ = pins.pin_of(home, pins.DEVELOPMENT_CLIENT)
     if module_file:
-        command = [sys.executable, "-m", "hsm_pool.cli", "pkcs11", "stdio", "--data-dir", str(home)]
+        command = interpreter.module_command("hsm_pool.cli", "pkcs11", "stdio", "--data-dir", str(home))
         if public_client is not None:
             command += ["--public-client", _client(connection, public_client)]
         module_file = module_file.expanduser()

@@ -13,7 +13,7 @@ from typing import Final
 
 import grpc
 
-from hsm_pool.common import inner_channels
+from hsm_pool.common import inner_channels, interpreter
 from hsm_pool.common.settings import Identity, StoreMemberSettings
 
 _CALL_SECONDS: Final = 2.0
@@ -33,7 +33,7 @@ def command(member: StoreMemberSettings, endpoints: Iterable[str]) -> list[str]:
     """Return a command that prints the value of a :class:`Membership`."""
     tls = member.client_identity
     files = (tls.certificate_file, tls.key_file, tls.ca_file)
-    return [sys.executable, "-m", __name__, member.peer_url, *files, *endpoints]
+    return interpreter.module_command(__name__, member.peer_url, *files, *endpoints)
 
 
 def query(peer_url: str, identity: Identity, endpoints: Sequence[str]) -> Membership:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import ctypes
 import socket
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
@@ -12,6 +11,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from hsm_pool import limits
+from hsm_pool.common import interpreter
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.etcd_versions import Version
 from hsm_pool.common.settings import NodeSettings, StoreMemberSettings, listened_on
@@ -111,7 +111,7 @@ def command(settings: StoreMemberSettings, *, joining: bool, node: Path | None =
     try:
         version = etcd_binary.usable_version(settings.binary, _VERSION_SECONDS)
     except etcd_binary.EtcdUnusable as error:
-        return [sys.executable, "-c", "import sys; sys.exit(sys.argv[1])", str(error)]
+        return interpreter.code_command("import sys; sys.exit(sys.argv[1])", str(error))
     if node:
         version_record.update(node, version)
     return command_of(settings, version, joining=joining, comparing=other_members_listen(settings))

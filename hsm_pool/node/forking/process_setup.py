@@ -13,6 +13,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from hsm_pool.common import interpreter
+
 _PR_SET_PDEATHSIG: Final = 1
 _PR_SET_DUMPABLE: Final = 4
 _PR_SET_KEEPCAPS: Final = 8
@@ -52,7 +54,7 @@ def set_command_line(command: Sequence[str]) -> None:
     if visible.read_bytes() != content:
         raise OSError("/proc does not show the new command line")
     sys.orig_argv = list(command)
-    sys.argv = list(command[2:])
+    sys.argv = interpreter.module_and_arguments(command)
 
 
 def join_mounts(process: Path) -> None:

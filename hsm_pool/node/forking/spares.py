@@ -14,6 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import IO, Final, NoReturn
 
+from hsm_pool.common import interpreter
 from hsm_pool.node.forking import launch, process_setup
 from hsm_pool.node.forking.launch import Launch
 from hsm_pool.node.forking.loaded_code import LoadedCode
@@ -39,7 +40,7 @@ class Spare:
 
     def run(self, request: Launch, descriptors: Mapping[int, int], *, pipe_output: bool) -> None:
         """Make the spare run a command. If this raises OSError, call :meth:`discard`."""
-        if list(request.command[:2]) != [sys.executable, "-m"]:  # such as a firmware image's command
+        if not interpreter.module_and_arguments(request.command):  # such as a firmware image's command
             raise OSError("the command does not run a module of the installed package")
         with socket.socket(fileno=os.dup(self._channel)) as channel:
             if pipe_output:
@@ -92,8 +93,9 @@ class Spare:
 
 
 def enable(loaded: LoadedCode) -> None:
-    """Let this process and its forks create spares."""
+    """Let this process and its forks create spares. Call it after the last import."""
     global _loaded
+    loaded.record_imports()
     _loaded = loaded
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if it was inherited as ignored, waitpid would fail
 
@@ -126,7 +128,7 @@ def _run_spare(channel: socket.socket, parent_id: int, parent: Path, loaded: Loa
     with channel:
         try:
             process_setup.die_with_parent(parent_id)
-            process_setup.set_command_line([sys.executable, "-m", __name__])
+            process_setup.set_command_line(interpreter.module_command(__name__))
             _close_descriptors(keep={0, 1, 2, channel.fileno()})
             request, descriptors = launch.receive(channel)
             if request.user_id is not None:
@@ -142,7 +144,7 @@ def _run_spare(channel: socket.socket, parent_id: int, parent: Path, loaded: Loa
                 channel.send(os.fsencode(str(error)))
             os._exit(1)
     launch.install(request, descriptors)
-    name = request.command[2]
+    name, *_ = interpreter.module_and_arguments(request.command)
     sys.audit("cpython.run_module", name)  # as "python -m" does
     module = importlib.import_module(name)
     if hasattr(module, "__path__"):

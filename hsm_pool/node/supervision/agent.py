@@ -10,14 +10,13 @@ import json
 import os
 import re
 import selectors
-import sys
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from hsm_pool.common import logs, process_environment
+from hsm_pool.common import interpreter, logs, process_environment
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.settings import REST_SOCKET, NodeSettings, StoreMemberSettings
 from hsm_pool.errors import FirmwareRefused
@@ -55,7 +54,7 @@ START_SECONDS = 60.0 * process_environment.timeout_factor()
 
 def partition_command(settings: NodeSettings) -> list[str]:
     """Return the command line for the active firmware image, or else for the installed package."""
-    command = [sys.executable, "-m", "hsm_pool.partition", "--settings", settings.partition_settings_file]
+    command = interpreter.module_command("hsm_pool.partition", "--settings", settings.partition_settings_file)
     image = None
     try:
         image = _select_image(settings)

@@ -6,7 +6,6 @@ Each step is idempotent, and the current stage is stored, so a restarted supervi
 from __future__ import annotations
 
 import json
-import sys
 import time
 from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
@@ -17,7 +16,7 @@ from hsm_pool.client import nested_pools, region_files
 from hsm_pool.client.region_files import LinkReport, Observation, RegionFiles
 from hsm_pool.cloud.resource_manager import state
 from hsm_pool.cloud.routes import HsmRoute, RegionRoute
-from hsm_pool.common import spare_files
+from hsm_pool.common import interpreter, spare_files
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.node.provisioning import ports
 from hsm_pool.node.supervision import partition_states, region_state, users
@@ -129,7 +128,7 @@ class Extension:
         record = self._record
         assert record
         if self.pool is None:
-            command = [sys.executable, "-m", "hsm_pool.node.extension_pool"]
+            command = interpreter.module_command("hsm_pool.node.extension_pool")
             command += [f"--first-pool={files.first_pool}", f"--name={files.hsm_name}"]
             command += [f"--region={record.name}", f"--primary-region={location}"]
             self.pool = HostedPool(files.extension, command)
@@ -182,7 +181,7 @@ class Extension:
 
     def _create_link(self, user: RunAs | None) -> Child:
         files = self._files
-        command = [sys.executable, "-P", "-m", "hsm_pool.node.link_process"]
+        command = interpreter.module_command("hsm_pool.node.link_process")
         command += [f"--first-pool={files.first_pool}", f"--name={files.hsm_name}"]
         command += [f"--primary={endpoint}" for endpoint in ports.client_endpoints(files.primary)]
         command += [f"--extension={endpoint}" for endpoint in ports.client_endpoints(files.extension)]

@@ -6,12 +6,12 @@
 from __future__ import annotations
 
 import subprocess
-import sys
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Final
 
 from hsm_pool.client.data_directory import ADMISSION_POLICY
+from hsm_pool.common import interpreter
 from hsm_pool.partition.firmware import locations
 from hsm_pool.partition.firmware.expiry import expiry_times
 
@@ -25,7 +25,7 @@ def renew_if_due(directory: Path) -> str:
     repository = directory / _REPOSITORY
     if not _expires_soon(repository):
         return ""
-    command = [sys.executable, "-P", "-m", "hsm_pool.cli", "firmware", "renew"]
+    command = interpreter.module_command("hsm_pool.cli", "firmware", "renew")
     command += [f"--repository={repository}", f"--data-dir={directory}"]
     try:
         subprocess.run(command, capture_output=True, text=True, timeout=_RENEWAL_SECONDS, check=True)

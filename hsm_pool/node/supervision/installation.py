@@ -18,7 +18,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.common import process_environment
+from hsm_pool.common import interpreter, process_environment
 from hsm_pool.node.etcd import etcd_wrapper
 from hsm_pool.node.supervision import trial_import
 from hsm_pool.partition.sandbox import confinement, landlock
@@ -41,7 +41,7 @@ def export_paths(etcd: str) -> None:
     # The trial takes seconds, so it runs only if a sample of the files is in an unusual place.
     if sample := _outside(usual, _sample()):
         paths = {*sample, *trial_import.run(trial_import.PARTITION_CODE, trial_import.OTHER_CODE)}
-        paths.update(_loaded_by(sys.executable, {}))
+        paths.update(_loaded_by(str(interpreter.executable()), {}))
     for program in filter(None, map(shutil.which, confinement.HELPER_PROGRAMS)):
         paths.update(_loaded_by(program, {}))
     if etcd:
@@ -61,7 +61,7 @@ def usual_paths() -> list[Path]:
     """Return the code that the sandboxes always allow. It includes the libraries imported so far."""
     packages = landlock.python_directories(*confinement.PACKAGES, "fabric_controller")
     usual = [*confinement.SYSTEM_LIBRARIES, Path(sys.prefix, "lib"), Path(sys.base_prefix, "lib"), *packages]
-    usual.append(Path(sys.executable))
+    usual.append(interpreter.executable())
     return usual
 
 

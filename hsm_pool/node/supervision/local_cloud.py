@@ -9,7 +9,6 @@ from __future__ import annotations
 import errno
 import os
 import socket
-import sys
 import time
 from dataclasses import replace
 from pathlib import Path
@@ -22,7 +21,7 @@ from hsm_pool.cloud import routes
 from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.cloud.resource_manager import state
 from hsm_pool.cloud.resource_manager.fields import DEFAULT_LOCATION
-from hsm_pool.common import azure_hosts, compat_rules, logs
+from hsm_pool.common import azure_hosts, compat_rules, interpreter, logs
 from hsm_pool.common import settings as settings_module
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.firewall import Firewall
@@ -246,7 +245,9 @@ class LocalCloud:
                 return routes.HsmRoute(
                     "starting", instance_id=hsm.instance_id, firewall=firewall, policy_revision=revision
                 )
-            command = [sys.executable, "-m", "hsm_pool.node.hosted_pool", f"--first-pool={self._directory}"]
+            command = interpreter.module_command(
+                "hsm_pool.node.hosted_pool", f"--first-pool={self._directory}"
+            )
             pool = self._hosted[name] = HostedPool(directory, [*command, f"--name={name}"])
         protected = bool(hsm.purge_protection) and request_purge_protection(directory)
         return replace(

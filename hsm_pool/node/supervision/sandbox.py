@@ -20,6 +20,7 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
+from hsm_pool.common import interpreter
 from hsm_pool.node.supervision import installation
 from hsm_pool.node.supervision.processes import RunAs, minimal_environment, with_parent_death_signal
 from hsm_pool.partition.sandbox import confinement
@@ -69,7 +70,7 @@ def wrap_in_sandbox(command: Sequence[str], data_directory: Path, run_as: RunAs 
     if program is None:
         raise NoSandbox("bwrap is not installed")
     prefix = [program, *_options(data_directory)]
-    _probe([*prefix, "--", sys.executable, "-c", _TRIAL], run_as)
+    _probe([*prefix, "--", *interpreter.code_command(_TRIAL)], run_as)
     inner = ["/bin/sh", "-c", _IF_PARENT_LIVES, "sh", *command]
     return ["/bin/sh", "-c", _REDIRECT_INFO, "sh", *prefix, "--info-fd", "3", "--", *inner]
 

@@ -20,7 +20,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.common import process_environment
+from hsm_pool.common import interpreter, process_environment
 
 PARTITION_CODE: Final = ("hsm_pool.partition", "hsm_pool.common", "security_domain")
 OTHER_CODE: Final = ("hsm_pool.node", "hsm_pool.identity", "hsm_pool.cloud", "fabric_controller")
@@ -56,7 +56,7 @@ def run(*groups: Sequence[str]) -> set[Path]:
         processes = []
         for names in groups:
             process = subprocess.Popen(
-                [sys.executable, "-P", "-m", __name__, *names],
+                interpreter.module_command(__name__, *names),
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE,
                 stderr=subprocess.DEVNULL,

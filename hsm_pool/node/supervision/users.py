@@ -22,6 +22,7 @@ from pathlib import Path
 
 from hsm_pool.client.data_directory import node_directory
 from hsm_pool.client.node_settings import PARTITION_FILE
+from hsm_pool.common import interpreter
 from hsm_pool.common.process_environment import disabled_measures
 from hsm_pool.common.regular_files import set_directory_owner, set_file_owner
 from hsm_pool.common.settings import PartitionSettings
@@ -118,7 +119,7 @@ def recreate_log_directory(node: Path, users: Users | None) -> None:
 
 def _code_paths() -> Iterator[Path]:
     """Yield the paths of the interpreter, of what it and etcd load, and of this project's packages."""
-    yield from (Path(sys.prefix), Path(sys.base_prefix), Path(sys.executable))
+    yield from (Path(sys.prefix), Path(sys.base_prefix), interpreter.executable())
     yield from installation.paths_to_mount()
     yield from map(Path, filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep)))
     for package in ("hsm_pool", "security_domain", "fabric_controller", "mhsm"):

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import sys
-
 from hsm_pool.client import node_settings
 from hsm_pool.client.data_directory import node_directory
-from hsm_pool.common import logs
+from hsm_pool.common import interpreter, logs
 from hsm_pool.identity.issuer_key_cache import KeyCache
 from hsm_pool.node.supervision.processes import Child, RunAs
 from hsm_pool.node.supervision.sandbox import NoSandbox, wrap_in_sandbox
@@ -21,7 +19,7 @@ _log = logs.ProblemLogger()
 
 def create_agent(pool: PreparedPool, index: int) -> AgentProcess:
     file = node_settings.agent_file(pool.directory, index)
-    command = [sys.executable, "-m", "hsm_pool.node", "--settings", str(file)]
+    command = interpreter.module_command("hsm_pool.node", "--settings", str(file))
     if users := pool.users:
         command += ["--partition-user", str(users.partition), "--store-user", str(users.store_member)]
     node = node_directory(pool.directory, index)
@@ -43,7 +41,7 @@ def create_controller(pool: PreparedPool) -> ControllerProcess | None:
         return None
     directory = pool.directory / "fabric"
     settings_file = str(directory / "fabric.json")
-    command = [sys.executable, "-m", "fabric_controller", "serve", "--settings", settings_file]
+    command = interpreter.module_command("fabric_controller", "serve", "--settings", settings_file)
     run_as = RunAs(pool.users.fabric_controller) if pool.users else None
     why = ""
     try:
@@ -61,7 +59,7 @@ def create_cloud_process(pool: PreparedPool) -> Child | None:
     if pool.issuer is None:
         return None
     file = pool.issuer.settings_file
-    command = [sys.executable, "-m", "hsm_pool.identity.issuer", "--settings", str(file)]
+    command = interpreter.module_command("hsm_pool.identity.issuer", "--settings", str(file))
     for partition in pool.endpoints():
         if partition["token_endpoint"]:
             command += ["--partition", partition["token_endpoint"]]

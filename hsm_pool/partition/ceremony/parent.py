@@ -6,11 +6,10 @@ Commands are sent one at a time, and each has a timeout.
 from __future__ import annotations
 
 import subprocess
-import sys
 import threading
 from contextlib import suppress
 
-from hsm_pool.common import process_environment
+from hsm_pool.common import interpreter, process_environment
 from hsm_pool.common.threads import NO_THREAD, try_start
 from hsm_pool.errors import CeremonyState, InvalidField, MHSMError, Overloaded, ShareRefused
 from hsm_pool.partition.ceremony.frames import read_frame, write_frame
@@ -27,7 +26,7 @@ class CeremonyChild:
 
     def __init__(self) -> None:
         self._process = subprocess.Popen(
-            [sys.executable, "-m", "hsm_pool.partition.ceremony.child"],
+            interpreter.module_command("hsm_pool.partition.ceremony.child"),
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             env=process_environment.inherited(),

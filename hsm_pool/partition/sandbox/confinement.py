@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
-from hsm_pool.common import cloud_identity, host_names, metrics_address, rest_formats
+from hsm_pool.common import cloud_identity, host_names, interpreter, metrics_address, rest_formats
 from hsm_pool.common.settings import Identity, NodeSettings, PartitionSettings, is_address
 from hsm_pool.common.topology import links_to_other_machines
 from hsm_pool.partition.firmware import locations
@@ -190,7 +190,7 @@ def _confine(
     python += landlock.python_directories(*PACKAGES)
     # Child processes search the PYTHONPATH that the pool was started with.
     python += map(Path, filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep)))
-    programs = [Path(sys.executable), *executable]
+    programs = [interpreter.executable(), *executable]
     installed = [*map(programs_at, programs), *SYSTEM_LIBRARIES, *landlock.installation_paths()]
     executable = without_pool(installed, own_directory)
     executable += [program for program in programs if programs_at(program) not in executable]

@@ -7,7 +7,6 @@ import os
 import selectors
 import signal
 import subprocess
-import sys
 import termios
 import time
 from collections.abc import Iterator, Sequence
@@ -16,6 +15,8 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Self
 
 from rich.console import Console
+
+from hsm_pool.common import interpreter
 
 OUTPUT_TEXT_BYTES_MAX: Final = 64 * 1024
 """Maximum bytes of standard output recorded as text. The digest covers the whole output."""
@@ -51,7 +52,7 @@ def run(command: Sequence[str], standard_input: int | None, console: Console, ou
     console.file.flush()
     # -P: never import from the current directory.
     child = subprocess.Popen(
-        [sys.executable, "-P", "-m", "hsm_pool.cli", *command[1:]],
+        interpreter.module_command("hsm_pool.cli", *command[1:]),
         stdin=standard_input,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,

@@ -26,13 +26,13 @@ import os
 import select
 import shutil
 import subprocess
-import sys
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Self
 
+from hsm_pool.common import interpreter
 from hsm_pool.node.supervision.process_facts import process_files
 from hsm_pool.tools.chaos import relay
 
@@ -225,7 +225,7 @@ class Hosts:
     ) -> None:
         own = _hardware_address(next(self._relay_numbers))
         words = [own, destination or _hardware_address(receiver), str(late_seconds), str(one_in)]
-        self.relays.append(_start(self.command(BRIDGE, [sys.executable, "-I", relay.__file__, *words])))
+        self.relays.append(_start(self.command(BRIDGE, interpreter.script_command(relay.__file__, *words))))
         self._detours[sender, receiver] = own
         self._join(sender, receiver)
 

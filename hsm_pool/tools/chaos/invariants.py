@@ -11,13 +11,13 @@ import itertools
 import json
 import os
 import subprocess
-import sys
 import time
 from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from hsm_pool.common import interpreter
 from hsm_pool.common.audit_record import AuditRecord
 from hsm_pool.partition.audit import query
 from hsm_pool.tools.chaos.checkers import audit
@@ -39,7 +39,7 @@ def _known_losses(pool: PoolUnderTest) -> list[str]:
     """Return the options of ``mhsm audit verify`` that acknowledge the logs that the run destroyed."""
     if not pool.lost_logs:
         return []
-    command = [sys.executable, "-P", "-m", "hsm_pool.cli", "audit", "verify", "--json"]
+    command = interpreter.module_command("hsm_pool.cli", "audit", "verify", "--json")
     done = subprocess.run([*command, f"--data-dir={pool.directory}"], capture_output=True, check=False)
     # A log that was destroyed before its first checkpoint is not missed, and must not be named.
     missed = json.loads(done.stdout or "{}").get("lost_logs", [])

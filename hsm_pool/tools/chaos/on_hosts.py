@@ -7,7 +7,6 @@ import os
 import shutil
 import signal
 import subprocess
-import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from dataclasses import replace
@@ -15,6 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from hsm_pool.client.connection import Connection, NoConnection, load_connection
+from hsm_pool.common import interpreter
 from hsm_pool.node.supervision.process_facts import signal_descendant, supervisor_process_id
 from hsm_pool.tools import development_officers
 from hsm_pool.tools.chaos.hosts import BRIDGE, Hosts
@@ -80,7 +80,7 @@ class PoolOnHosts(PoolUnderTest):
 
     def start(self, index: int, *options: str) -> None:
         arguments = ["up", "--ignore-env", "--data-dir", str(self._machine(index)), *options]
-        self._run(index, [sys.executable, "-P", "-m", "hsm_pool.cli", *arguments])
+        self._run(index, interpreter.module_command("hsm_pool.cli", *arguments))
 
     def boot(self, index: int) -> None:
         """Power a host on and start its node, unless it is on already."""
@@ -132,7 +132,7 @@ class PoolOnHosts(PoolUnderTest):
     def fabric(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         """Run the fabric controller's command-line tool with ``arguments`` on the first simulated host."""
         at = ("--data-dir", str(self._machine(0)))
-        return self._run(0, [sys.executable, "-P", "-m", "fabric_controller", *arguments, *at])
+        return self._run(0, interpreter.module_command("fabric_controller", *arguments, *at))
 
     def all_processes_run(self) -> bool:
         """Return whether a partition process is running on every simulated host, according to its agent."""

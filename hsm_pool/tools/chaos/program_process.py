@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import subprocess
-import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -12,6 +11,7 @@ from typing import Any, Final
 
 from hsm_pool.client import azure_environment, ca_bundles, proxy_settings
 from hsm_pool.client.connection import Connection
+from hsm_pool.common import interpreter
 from hsm_pool.node.supervision.processes import with_parent_death_signal
 
 _EXIT_SECONDS: Final = 30.0
@@ -35,9 +35,9 @@ class ProgramProcess:
         if connection.rest and not principal:
             self._changes.update(azure_environment.variables(connection, connection.rest))
             self._changes["AZURE_FEDERATED_TOKEN_FILE"] = None  # the pool's own authority rejects that token
-        command = [sys.executable, "-P", "-m", "hsm_pool.tools.program_runner"]
+        command = interpreter.module_command("hsm_pool.tools.program_runner")
         if connection.gateway:
-            run = [sys.executable, "-P", "-m", "hsm_pool.cli", "run", f"--data-dir={directory}"]
+            run = interpreter.module_command("hsm_pool.cli", "run", f"--data-dir={directory}")
             command = [*run, *run_options, "--", *command]
             for name in _NETWORK_VARIABLES:
                 self._changes.pop(name, None)

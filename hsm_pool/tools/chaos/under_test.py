@@ -8,7 +8,6 @@ import itertools
 import re
 import signal
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
@@ -22,7 +21,7 @@ from hsm_pool.client.errors import CallIndefinite, PoolUnreachable
 from hsm_pool.client.pool import Pool
 from hsm_pool.client.region_files import condition
 from hsm_pool.client.region_pair import RegionPair, region_directories
-from hsm_pool.common import metrics_address
+from hsm_pool.common import interpreter, metrics_address
 from hsm_pool.common.inner_channels import DIRECT
 from hsm_pool.errors import AvailabilityError, MHSMError
 from hsm_pool.node.supervision.process_facts import local_supervisor, signal_descendant, signal_own
@@ -119,7 +118,7 @@ class PoolUnderTest:
             self.signal_process(process_id, signal.SIGCONT)
 
     def fabric(self, *arguments: str) -> subprocess.CompletedProcess[str]:
-        command = [sys.executable, "-P", "-m", "fabric_controller", *arguments]
+        command = interpreter.module_command("fabric_controller", *arguments)
         return subprocess.run(
             [*command, "--data-dir", str(self.directory)],
             capture_output=True,

@@ -5,7 +5,6 @@ from __future__ import annotations
 import hashlib
 import os
 import subprocess
-import sys
 import tarfile
 import zipfile
 from importlib import metadata
@@ -13,6 +12,8 @@ from pathlib import Path
 
 import cryptography
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+from hsm_pool.common import interpreter
 
 FILE_BYTES = 10 * 1024 * 1024
 _ROOT = Path(__file__).resolve().parents[3]
@@ -36,7 +37,7 @@ def build_wheel(directory: Path) -> Path:
                 archive.write(str(file.locate()), str(file))
         return wheel
     completed = subprocess.run(
-        [sys.executable, "-m", "hatchling", "build", "--target", "wheel", "--directory", str(directory)],
+        interpreter.module_command("hatchling", "build", "--target", "wheel", "--directory", str(directory)),
         cwd=_ROOT,
         capture_output=True,
         text=True,

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import subprocess
-import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -13,6 +12,7 @@ from typing import Any, Final
 
 from hsm_pool import limits
 from hsm_pool.client import real_clock
+from hsm_pool.common import interpreter
 from hsm_pool.common.file_locks import try_lock
 from hsm_pool.seed import Seed
 from hsm_pool.tools.reuse import fingerprint, reaper
@@ -99,7 +99,7 @@ def _prepare(slot: Slot, action: str) -> tuple[str, list[dict[str, Any]]]:
 def _prepare_in_child(slot: Slot, action: str) -> tuple[str, list[dict[str, Any]]]:
     from hsm_pool.node.supervision.processes import with_parent_death_signal  # slow to import
 
-    command = [sys.executable, "-P", "-m", f"{__package__}.seeded_state", str(slot.path), action]
+    command = interpreter.module_command(f"{__package__}.seeded_state", str(slot.path), action)
     try:
         # In its own session, the child does not receive Ctrl-C and print a traceback. This call kills it.
         output = subprocess.check_output(

@@ -12,6 +12,7 @@ from typing import Final
 
 from hsm_pool import limits
 from hsm_pool.client import real_clock
+from hsm_pool.common import interpreter
 from hsm_pool.common.file_locks import try_lock
 from hsm_pool.node.supervision.process_facts import stop_pool, supervisor_process_id
 from hsm_pool.tools.reuse.slots import Slot
@@ -24,7 +25,7 @@ def ensure_running(slot: Slot) -> None:
     with try_lock(slot.reaper_lock) as descriptor:
         if descriptor is not None:
             subprocess.run(
-                ["/bin/sh", "-c", '"$@" &', "sh", sys.executable, "-P", "-m", __name__, str(slot.path)],
+                ["/bin/sh", "-c", '"$@" &', "sh", *interpreter.module_command(__name__, str(slot.path))],
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL,
                 pass_fds=[descriptor],

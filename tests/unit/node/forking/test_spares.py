@@ -44,6 +44,7 @@ if __name__ == "__main__":
 TEMPLATE = """
 import os, signal, sys, threading
 from pathlib import Path
+from hsm_pool.common import interpreter
 from hsm_pool.node.forking import spares
 from hsm_pool.node.forking.loaded_code import LoadedCode
 from hsm_pool.node.supervision.processes import Child, RunAs
@@ -55,8 +56,10 @@ def run():
 
 directory = Path(sys.argv[1])
 not_inherited = open(os.devnull)
+# A dependency, outside the packages that are listed.
+import dependency
 spares.enable(LoadedCode([directory / "code"]))
-command = [sys.executable, "-m", "probe", "/nodes/1/partition.json"]
+command = interpreter.module_command("probe", "/nodes/1/partition.json")
 child = Child("probe", command, directory, (1, 1), pipe_output=True, spare=spares.fork())
 child.descriptors = (not_inherited.fileno() + 50, *os.pipe())
 os.dup2(os.open("/dev/zero", os.O_RDONLY), child.descriptors[0])
@@ -76,9 +79,14 @@ def run_template(tmp_path):
     """Return a function that runs statements after the fork, and returns the JSON output and the log."""
     (tmp_path / "code").mkdir()
     (tmp_path / "code/probe.py").write_text(PROBE)
+    (tmp_path / "libraries/dependency").mkdir(parents=True)
+    (tmp_path / "libraries/dependency/__init__.py").touch()
 
     def run(statements, exit_code=0):
-        paths = filter(None, [str(tmp_path / "code"), str(ROOT), os.environ.get("PYTHONPATH")])
+        paths = filter(
+            None,
+            [str(tmp_path / "code"), str(tmp_path / "libraries"), str(ROOT), os.environ.get("PYTHONPATH")],
+        )
         done = subprocess.run(
             [sys.executable, "-c", TEMPLATE + statements + NO_CHILD_IS_LEFT, tmp_path],
             env=os.environ | {"PYTHONPATH": os.pathsep.join(paths), "NOT_INHERITED": "yes"},
@@ -111,6 +119,15 @@ def test_the_first_start_is_a_fork_with_the_attributes_of_a_restart(run_template
     assert not restart.pop("forked")
     assert first == restart
     assert first["death signal"] == signal.SIGKILL
+
+
+@needs_mounts
+@pytest.mark.parametrize("name", ["dependency", "dependency/__init__.py"])
+def test_a_fork_does_not_hide_a_dependency_that_its_user_cannot_read(run_template, name):
+    restrict = f"(directory / 'libraries/{name}').chmod(0o711)"
+    (started,), log = run_template(f"{SEPARATE_USERS}child.run_as = RunAs(59990); {restrict}; run()")
+    assert not started["forked"]
+    assert f"{name} was imported, but is not readable" in json.loads(log)["reason"]
 
 
 FALLBACKS = {
