@@ -56,6 +56,11 @@ class PoolClock:
         """How far a test has advanced the clock of keys, secrets, certificates and vaults."""
         return self._applied.snapshot.state.pool().clock_offset_ms
 
+    @property
+    def confirmed_offset_ms(self) -> int | None:
+        offset = self._trust.confirmed_offset
+        return None if offset is None else round(1000 * offset)
+
     def object_time_ms(self, deadline: Deadline = _NO_DEADLINE) -> int:
         """Return the time against which a key's nbf and exp are checked, or raise NotFresh."""
         if self._await_confirmation(deadline) is None:
@@ -132,6 +137,11 @@ class PoolClock:
             self.pool_time_ms = max(self.pool_time_ms, written[-2])
             self._expects_peers_until = boot_time() + _CONFIRMATION_SECONDS
         self._reports.clear()
+
+    def inherit_confirmation(self, offset_ms: int, written_ms: int) -> None:
+        """Continue from the last renewal of this partition's previous process."""
+        if self.wall_time_ms() >= written_ms:
+            self._trust.inherit(offset_ms / 1000, self._own_offset())
 
     def _await_confirmation(self, deadline: Deadline) -> float | None:
         """Return the confirmed offset. After a start, the first lease can precede the peers' renewals."""

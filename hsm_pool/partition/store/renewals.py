@@ -65,6 +65,7 @@ class Renewals:
                 applied_sequence=snapshot.head.sequence,
                 head_digest=snapshot.head.digest,
                 wall_time_ms=self.clock.wall_time_ms(),
+                confirmed_offset_ms=self.clock.confirmed_offset_ms,
                 surrendered=withdrawn,
                 applied_revision=self.applied.revision,
                 epoch=snapshot.keys.epoch,
@@ -151,6 +152,9 @@ class Renewals:
         """Process the renewals that a full load from etcd found."""
         timestamps_ms = []
         for renewal in [self.parse(value) for value in values]:
+            is_predecessor = renewal.partition_index == self.index and renewal.incarnation != self.incarnation
+            if is_predecessor and renewal.HasField("confirmed_offset_ms"):
+                self.clock.inherit_confirmation(renewal.confirmed_offset_ms, renewal.wall_time_ms)
             if self.observe(renewal, from_watch=False):
                 timestamps_ms.append(renewal.wall_time_ms)
             else:

@@ -14,6 +14,8 @@ from hsm_pool import limits
 
 _STEP_BACK_SECONDS = 2 * limits.RENEWAL_SECONDS
 """How long a peer must agree with a clock that jumped back. A delayed renewal agrees with it briefly."""
+_SAME_OFFSET_SECONDS = 0.1
+"""The two clocks are not read at the same instant. NTP slews both, so it does not change an offset."""
 _BEHIND_SECONDS = 4 * limits.RENEWAL_SECONDS
 """How long a peer's timestamps must be behind by the same amount to show that the clocks differ. Renewals
 that a pause has delayed are behind too, but they arrive together, and each is older than the next.
@@ -63,6 +65,11 @@ class ClockTrust:
             self._stepped_back_at[peer] = since
         else:
             self.confirmed_offset = own_offset
+
+    def inherit(self, confirmed_offset: float, own_offset: float) -> None:
+        """Keep a confirmation across a restart of the process. A reboot or a jump would change the offset."""
+        if not self._comparisons and abs(own_offset - confirmed_offset) <= _SAME_OFFSET_SECONDS:
+            self.confirmed_offset = confirmed_offset
 
     def trusts(self, own_offset: float) -> bool:
         """Return whether the local clock was confirmed, and has not jumped since."""

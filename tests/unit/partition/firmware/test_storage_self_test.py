@@ -32,7 +32,7 @@ OTHER_MESSAGES = {
     "RegionMessage",
     "Handover",
 }
-TIMING_FIELDS = {"Renewal.idle", "Renewal.lost_transactions"}
+TIMING_FIELDS = {"Renewal.confirmed_offset_ms", "Renewal.idle", "Renewal.lost_transactions"}
 """Hints that only a running pool sets."""
 
 

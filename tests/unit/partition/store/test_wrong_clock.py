@@ -37,6 +37,14 @@ class Clocks(Store):
                     with suppress(NotFresh):
                         self.assert_right(observer)
 
+    def reboot(self, index):
+        """Restart a partition whose boot clock has another offset than before."""
+        self.now[0] -= 60
+        self.wall_seconds += 60
+        self.partitions[index] = self.started(index)
+        self.now[0] += 60
+        self.wall_seconds -= 60
+
     def assert_right(self, index):
         clock = self.partitions[index].clock
         assert clock.object_time_ms() == pytest.approx(self.time_ms(), abs=TOLERANCE_MS)
@@ -82,9 +90,18 @@ def test_of_two_partitions_the_one_whose_clock_did_not_jump_serves(pool, skew):
         pool.partitions[2].clock.check_undisputed()
 
 
-def test_a_restarted_partition_judges_no_date_until_a_peer_agrees(pool):
+@pytest.mark.parametrize("restarts", [1, 3])
+def test_a_confirmation_outlasts_a_restart_of_the_process(pool, restarts):
+    for _ in range(restarts):
+        pool.now[0] += 60
+        pool.partitions[0] = pool.started(0)
+        pool.run((0,), 1)
+        pool.assert_right(0)
+
+
+def test_after_a_reboot_a_partition_judges_no_date_until_a_peer_agrees(pool):
     pool.skews[2] = 7200
-    pool.partitions[0] = pool.started(0)
+    pool.reboot(0)
     clock = pool.partitions[0].clock
     pool.run((0,))
     assert pool.serving() == [0]
@@ -99,8 +116,8 @@ def test_a_restarted_partition_judges_no_date_until_a_peer_agrees(pool):
 
 
 def test_a_call_waits_for_the_first_confirmation_on_a_worker_thread(pool, monkeypatch):
-    monkeypatch.setattr("hsm_pool.partition.store.clock._CONFIRMATION_SECONDS", 60)
-    pool.partitions[0] = pool.started(0)
+    monkeypatch.setattr("hsm_pool.partition.store.clock._CONFIRMATION_SECONDS", 120)
+    pool.reboot(0)
     clock = pool.partitions[0].clock
     with pytest.raises(WouldBlock):
         clock.object_time_ms(Deadline(math.inf, inline=True))

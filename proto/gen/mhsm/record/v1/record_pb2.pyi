@@ -2221,6 +2221,7 @@ class Renewal(_message.Message):
     RECORD_LEVEL_FIELD_NUMBER: _builtins.int
     IDLE_FIELD_NUMBER: _builtins.int
     LOST_TRANSACTIONS_FIELD_NUMBER: _builtins.int
+    CONFIRMED_OFFSET_MS_FIELD_NUMBER: _builtins.int
     partition_index: _builtins.int
     """Index of the partition."""
     incarnation: _builtins.int
@@ -2257,6 +2258,10 @@ class Renewal(_message.Message):
     """How many transactions in a row the sender's current batch has lost to other partitions. Older firmware
     omits and ignores this field.
     """
+    confirmed_offset_ms: _builtins.int
+    """The sender's wall clock minus its CLOCK_BOOTTIME, in milliseconds, as a peer last confirmed it. Only the
+    sender's next process reads it. Older firmware omits and ignores this field.
+    """
     def __init__(
         self,
         *,
@@ -2274,13 +2279,19 @@ class Renewal(_message.Message):
         record_level: _builtins.int = ...,
         idle: _builtins.bool = ...,
         lost_transactions: _builtins.int = ...,
+        confirmed_offset_ms: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_lease_remaining_ms", b"_lease_remaining_ms", "lease_remaining_ms", b"lease_remaining_ms"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_confirmed_offset_ms", b"_confirmed_offset_ms", "_lease_remaining_ms", b"_lease_remaining_ms", "confirmed_offset_ms", b"confirmed_offset_ms", "lease_remaining_ms", b"lease_remaining_ms"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_lease_remaining_ms", b"_lease_remaining_ms", "applied_revision", b"applied_revision", "applied_sequence", b"applied_sequence", "counter", b"counter", "epoch", b"epoch", "head_digest", b"head_digest", "idle", b"idle", "incarnation", b"incarnation", "lease_remaining_ms", b"lease_remaining_ms", "lost_transactions", b"lost_transactions", "mac", b"mac", "partition_index", b"partition_index", "record_level", b"record_level", "surrendered", b"surrendered", "wall_time_ms", b"wall_time_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_confirmed_offset_ms", b"_confirmed_offset_ms", "_lease_remaining_ms", b"_lease_remaining_ms", "applied_revision", b"applied_revision", "applied_sequence", b"applied_sequence", "confirmed_offset_ms", b"confirmed_offset_ms", "counter", b"counter", "epoch", b"epoch", "head_digest", b"head_digest", "idle", b"idle", "incarnation", b"incarnation", "lease_remaining_ms", b"lease_remaining_ms", "lost_transactions", b"lost_transactions", "mac", b"mac", "partition_index", b"partition_index", "record_level", b"record_level", "surrendered", b"surrendered", "wall_time_ms", b"wall_time_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__confirmed_offset_ms: _TypeAlias = _typing.Literal["confirmed_offset_ms"]  # noqa: Y015
+    _WhichOneofArgType__confirmed_offset_ms: _TypeAlias = _typing.Literal["_confirmed_offset_ms", b"_confirmed_offset_ms"]  # noqa: Y015
     _WhichOneofReturnType__lease_remaining_ms: _TypeAlias = _typing.Literal["lease_remaining_ms"]  # noqa: Y015
     _WhichOneofArgType__lease_remaining_ms: _TypeAlias = _typing.Literal["_lease_remaining_ms", b"_lease_remaining_ms"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__confirmed_offset_ms) -> _WhichOneofReturnType__confirmed_offset_ms | None: ...
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__lease_remaining_ms) -> _WhichOneofReturnType__lease_remaining_ms | None: ...
 
 Global___Renewal: _TypeAlias = Renewal  # noqa: Y015
