@@ -35,7 +35,6 @@ _USERS = (
     ),
     "fixtures managed_hsm",
     "fixtures key_vault",
-    "fixtures calls",
 )
 _WAITING = ("fixtures calls", "mhsm payment send NC")
 """These actions wait a minute for a paused partition, and change nothing. They run beside the others."""
@@ -54,18 +53,27 @@ def phases(state_name: str) -> list[list[list[str]]]:
     """Return a state's actions: phases run in order, and the chains of actions in a phase concurrently."""
     state = STATES[state_name]
     values = {"down": state.down, "last": 2, "case": "case"}
-    users = [*_USERS, *(["fixtures chaos"] if state_name == "healthy" else [])]
+    users = list(_USERS)
+    if state_name == "healthy":  # its teardown waits until all partitions serve
+        users.append("fixtures chaos")
+    if state.steps:  # it would double the duration of the other states
+        users.append("fixtures calls")
     table = [step.line.format(**values) for step in state.steps]
     last = [step.line.format(**values) for step in state.last_steps]
-    # This test resets the pool, which would remove an injected fault.
-    (last if state.serves or state_name.startswith("fault-") else users).append("fixtures controls")
+    if state_name.startswith("fault-"):
+        # Each injected fault is a write, so a burst would overload the pool. A reset would remove the fault.
+        last += [line for line in users if line.endswith("burst")]
+        users = [line for line in users if line not in last]
+        last.append("fixtures controls")
+    else:
+        table.append("fixtures controls")
     seen: Counter[str] = Counter()
     users, table, last = (list(_numbered(lines, seen)) for lines in (users, table, last))
     chains: dict[str, list[str]] = {}
     for name in users + table:
         if name.startswith(_WAITING):
             chain = name
-        elif state.serves:
+        elif not state.waits:
             chain = ""
         else:
             chain = name if name in users else _subject(name)
@@ -88,7 +96,7 @@ def _subject(line: str) -> str:
     return {"pkcs11": "client", "events": "vault", "ceremony": "security-domain"}.get(group, group)
 
 
-def _words(line: str, *, serves: bool, first_machine: Path) -> list[str]:
+def _words(line: str, *, waits: bool, first_machine: Path) -> list[str]:
     """Return an action's arguments. A command prints its error as JSON, and gives up early in an outage."""
     words = shlex.split(line, comments=True)
     command = {"mhsm": mhsm_group, "mhsm-fabric": fabric_group}.get(words[0])
@@ -100,11 +108,16 @@ def _words(line: str, *, serves: bool, first_machine: Path) -> list[str]:
     options = {option for parameter in command.params for option in parameter.opts}
     if "--json" in options and "--json" not in words:
         words.append("--json")
-    if "--timeout" in options and not serves:
+    if "--timeout" in options and waits:
         words += ["--timeout", _OUTAGE_TIMEOUT_SECONDS]
     if words[0] == "mhsm-fabric":
         words += ["--data-dir", str(first_machine)]
     return words
+
+
+def _selected(chains: list[list[str]], only: Collection[str]) -> list[list[str]]:
+    selected = ([name for name in chain if not only or name in only] for chain in chains)
+    return [chain for chain in selected if chain]
 
 
 def observe(program: Program, state_name: str, only: Collection[str] = ()) -> dict[str, Outcome]:
@@ -118,13 +131,13 @@ def observe(program: Program, state_name: str, only: Collection[str] = ()) -> di
         shutil.copy(_DIRECTORY / "fixture_suite.py", home)
 
         def action(name: str) -> tuple[str, list[str]]:
-            return name, _words(name, serves=state.serves, first_machine=site.machines[0].directory)
+            return name, _words(name, waits=state.waits, first_machine=site.machines[0].directory)
 
         given = {
             "scripts": program.scripts | _SCRIPTS,
             "environment": {"MHSM_DATA_DIR": str(site.pool.directory), "XDG_STATE_HOME": home},
             "phases": [
-                [[action(name) for name in chain if not only or name in only] for chain in chains]
+                [[action(name) for name in chain] for chain in _selected(chains, only)]
                 for chains in phases(state_name)
             ],
         }

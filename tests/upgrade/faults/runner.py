@@ -15,6 +15,8 @@ import time
 from pathlib import Path
 
 _ACTION_SECONDS = 150
+_START_INTERVAL_SECONDS = 0.25
+"""Dozens of programs that start at once would time out for lack of CPU."""
 _PRELOADED = ("hsm_pool.cli.common.runner", "hsm_pool.client.pool", "hsm_pool.client.aio", "pytest")
 _context = multiprocessing.get_context("fork")
 
@@ -71,6 +73,7 @@ def main():
             ]
             for process in processes:
                 process.start()
+                time.sleep(_START_INTERVAL_SECONDS)
             for process, file in zip(processes, files, strict=True):
                 process.join()
                 outcomes.update(json.loads(file.read_text()))

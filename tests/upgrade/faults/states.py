@@ -135,7 +135,8 @@ class State:
     steps: tuple[Step, ...] = tuple(outage_table.ACTIVE_POOL)
     kind: str = "development"
     serves: bool = True
-    """If not, most actions wait for their deadline, so those that are independent run concurrently."""
+    waits: bool = False
+    """Whether most actions wait for their deadline. Those that are independent then run concurrently."""
     last_steps: tuple[Step, ...] = ()
     """Steps that end the state."""
     down: int = 0
@@ -148,7 +149,7 @@ _HEALTHY_STEPS = tuple(step for step in outage_table.ACTIVE_POOL if not step.exi
 _OBJECT_STEPS = tuple(step for step in outage_table.ACTIVE_POOL if step.line.split()[1] in {"key", "apply"})
 # "mhsm kill" would resume a partition.
 _OUTAGE_STEPS = tuple(step for step in outage_table.ACTIVE_POOL if step.line.split()[1] != "kill")
-_outage = partial(State, steps=_OUTAGE_STEPS, serves=False)
+_outage = partial(State, steps=_OUTAGE_STEPS, serves=False, waits=True)
 _ERRORS = {
     **{str(status): f"--status {status}" for status in (401, 403, 429, 500, 503)},
     **{f"reset-{when}": f"--connection-reset {when}" for when in ("before", "after")},
@@ -166,13 +167,13 @@ STATES = {
     "drained": State(lambda site: site.run("mhsm-fabric drain 0")),
     "drained-with-regions": State(lambda site: site.run("mhsm-fabric drain 0"), tuple(outage_table.REGIONS)),
     "no-quorum": _outage(_lose_quorum),
-    "locked": _outage(_lock, kind="attended", last_steps=tuple(outage_table.LOCKED_POOL)),
-    "inactive": _outage(lambda _: None, kind="inactive", last_steps=tuple(outage_table.NEW_POOL)),
+    "locked": State(_lock, kind="attended", serves=False, last_steps=tuple(outage_table.LOCKED_POOL)),
+    "inactive": State(lambda _: None, kind="inactive", serves=False, last_steps=tuple(outage_table.NEW_POOL)),
     "machine-off": State(lambda site: site.run("mhsm down", at=site.machines[1]), kind="machines", down=1),
-    "machines-paused": State(lambda site: site.pause(*ALL), (), "machines", serves=False),
+    "machines-paused": State(lambda site: site.pause(*ALL), (), "machines", serves=False, waits=True),
     "fault-latency": State(partial(_inject, "--latency 700ms"), _OBJECT_STEPS),
     **{
-        f"fault-{name}": State(partial(_inject, options), _OBJECT_STEPS, serves=False)
+        f"fault-{name}": State(partial(_inject, options), _OBJECT_STEPS, serves=False, waits=True)
         for name, options in _ERRORS.items()
     },
 }

@@ -69,9 +69,9 @@ def reason_of(error):
     return f"{type(error).__name__} {getattr(error, 'status_code', None) or ''}".strip()
 
 
-def exit_with(errors):
+def exit_with(errors, reason=""):
     """Print the distinct reasons of the errors, and return the exit code."""
-    reason = ", ".join(sorted(set(map(reason_of, errors))))
+    reason = reason or ", ".join(sorted(set(map(reason_of, errors))))
     print(json.dumps({"error": {"message": str(errors[:1])[:300], "reason": reason}}), file=sys.stderr)
     return int(bool(errors))
 
@@ -83,7 +83,9 @@ def main():
         results = {"Pool": _threads, "AsyncPool": _asyncio, "sdk": _sdk}[client](name)
     except Exception as error:  # noqa: BLE001 - it is the outcome
         results = [error]
-    return exit_with([result for result in results if isinstance(result, Exception)])
+    errors = [result for result in results if isinstance(result, Exception)]
+    # If a whole burst fails, timing decides which calls are sent, and so the mix of reasons.
+    return exit_with(errors, "every call failed" if len(errors) == _BURST else "")
 
 
 def fixtures():
