@@ -1,4 +1,4 @@
-"""The overload and client benchmarks can fail."""
+"""The benchmarks that have targets can fail."""
 
 from __future__ import annotations
 
@@ -45,3 +45,40 @@ def test_clients_fails_for_a_lower_rate_or_a_longer_failover(name: str, now: int
     from benchmarks.clients import compare
 
     assert compare({name: [(now, 100)]})[name]["within_target"] is is_met
+
+
+@pytest.mark.parametrize(
+    ("beside_failures", "after_kill", "exit_code"),
+    [
+        ([[0.01], [0.02]], [5.0], 0),
+        ([[0.03], [0.01]], [0.01], 1),
+        ([[0.01], [0.03]], [0.01], 1),
+        ([[0.01, 0.01, None], [0.01]], [0.01], 1),
+        ([[0.01], [0.01]], [None], 1),
+    ],
+)
+def test_failing_key_fails_if_the_healthy_key_is_slower_or_fails(
+    monkeypatch, beside_failures, after_kill, exit_code
+):
+    from benchmarks import failing_key
+
+    phases = iter([[0.01], *beside_failures, after_kill])
+
+    async def offer(_, name, *__):
+        return next(phases) if name == "healthy" else []
+
+    for name in ("BenchmarkPool", "PoolUnderTest", "temporary_data_directory"):
+        monkeypatch.setattr(failing_key, name, MagicMock())
+    monkeypatch.setattr(failing_key, "_offer", offer)
+    monkeypatch.setattr(sys, "argv", ["failing-key", "--clients", "threads", "--operations", "read"])
+    assert failing_key.main() == exit_code
+
+
+@pytest.mark.parametrize(
+    ("before", "now", "is_slower"),
+    [(1.0, 1.9, False), (1.0, 2.1, True), (0.05, 0.2, False), (9.0, 1.0, False)],
+)
+def test_under_faults_reports_an_action_that_takes_twice_as_long(before, now, is_slower):
+    from benchmarks.under_faults import slower_actions
+
+    assert bool(slower_actions({"action": [now]}, {"action": [before]})) is is_slower
