@@ -60,18 +60,12 @@ def phases(state_name: str) -> list[list[list[str]]]:
         users.append("fixtures calls")
     table = [step.line.format(**values) for step in state.steps]
     last = [step.line.format(**values) for step in state.last_steps]
-    if state_name.startswith("fault-"):
-        # Each injected fault is a write, so a burst would overload the pool. A reset would remove the fault.
-        last += [line for line in users if line.endswith("burst")]
-        users = [line for line in users if line not in last]
-        last.append("fixtures controls")
-    else:
-        table.append("fixtures controls")
+    table.append("fixtures controls")  # it resets the pool
     seen: Counter[str] = Counter()
     users, table, last = (list(_numbered(lines, seen)) for lines in (users, table, last))
     chains: dict[str, list[str]] = {}
     for name in users + table:
-        if name.startswith(_WAITING):
+        if name.startswith(_WAITING) and not state.before_each:
             chain = name
         elif not state.waits:
             chain = ""
@@ -93,7 +87,9 @@ def _subject(line: str) -> str:
     program, group, *_ = line.split()
     if program == "mhsm-fabric" or group in {"fabric", "firmware"}:
         return "fabric"
-    return {"pkcs11": "client", "events": "vault", "ceremony": "security-domain"}.get(group, group)
+    if group == "security-domain":  # no ceremony can start
+        return line
+    return {"pkcs11": "client", "events": "vault"}.get(group, group)
 
 
 def _words(line: str, *, waits: bool, first_machine: Path) -> list[str]:
@@ -136,6 +132,7 @@ def observe(program: Program, state_name: str, only: Collection[str] = ()) -> di
         given = {
             "scripts": program.scripts | _SCRIPTS,
             "environment": {"MHSM_DATA_DIR": str(site.pool.directory), "XDG_STATE_HOME": home},
+            "before_each": [line.split() for line in state.before_each],
             "phases": [
                 [[action(name) for name in chain] for chain in _selected(chains, only)]
                 for chains in phases(state_name)

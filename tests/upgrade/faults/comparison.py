@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from fnmatch import fnmatchcase
 from typing import NamedTuple
 
@@ -23,40 +23,76 @@ class Change(NamedTuple):
     release: Release
     states: tuple[str, ...]
     actions: tuple[str, ...]
-    before: str
-    after: str
+    before: tuple[str, ...]
     changelog: str
     """Words of the changelog's entry."""
+    after: str = "ok"
 
     def covers(self, state: str, action: str) -> bool:
         is_state = any(fnmatchcase(state, pattern) for pattern in self.states)
         return is_state and any(fnmatchcase(action, pattern) for pattern in self.actions)
 
 
-INTENDED = ()
+_OUTAGES = ("all-*", "no-quorum", "machines-paused")
+_SIGN_IN = "Sign-in no longer needs a serving partition"
+_DATED = "paused or restarted while the others were down rejected keys with dates"
+INTENDED = (
+    Change(
+        VERSION_1_5,
+        _OUTAGES,
+        ("mhsm run *", "mhsm env --proxy", "mhsm token *", "mhsm policy report", "fixtures managed_hsm"),
+        ("exit 5", "exit 1 NoIssuer"),
+        _SIGN_IN,
+    ),
+    Change(
+        VERSION_1_5,
+        ("fault-latency",),
+        ("* burst",),
+        ("exit 1 Overloaded",),
+        "rejected part of a burst to one slow key",
+    ),
+    Change(
+        VERSION_1_5,
+        ("paused-in-turn", "restarted-alone"),
+        ("* sign-dated", "program sdk sign"),
+        ("exit 1 NotFresh", "exit 1 HttpResponseError 503", "exit 1 no response"),
+        _DATED,
+    ),
+)
+_AT_THE_DEADLINE = frozenset(
+    {
+        *("exit 5", "exit 5 NOT_FRESH", "exit 5 OVERLOADED", "exit 7"),
+        *("exit 1 no response", "exit 1 NotFresh", "exit 1 Overloaded", "exit 1 CallIndefinite"),
+    }
+)
+"""Without a quorum, a call is retried until its deadline, which falls within an attempt or between two."""
 
 
-def expected_result(release: Release, state: str, action: str, result: str) -> str:
-    """Return what the checkout must give for an action that gave ``result`` on a release."""
+def expected_results(release: Release, state: str, action: str, result: str) -> Collection[str]:
+    """Return what the checkout may give for an action that gave ``result`` on a release."""
     for change in INTENDED:
-        if (change.release, change.before) == (release, result) and change.covers(state, action):
-            return change.after
-    return result
+        if change.release == release and result in change.before and change.covers(state, action):
+            return {change.after}
+    if state == "no-quorum" and result in _AT_THE_DEADLINE:
+        return _AT_THE_DEADLINE
+    return {result}
 
 
 def differences(
-    release: Observe, later: Observe, expected: Callable[[str, str], str] = lambda _, result: result
+    release: Observe,
+    later: Observe,
+    expected: Callable[[str, str], Collection[str]] = lambda _, result: {result},
 ) -> dict[str, str]:
     """Describe each action for which most runs of the later version give a result that the release does not.
 
     In an outage, timing can decide between two errors. Both versions therefore run again while they differ.
-    ``expected`` maps an action and its result on the release to the result that the later version must give.
+    ``expected`` maps an action and its result on the release to those that the later version may give.
     """
     allowed: defaultdict[str, set[str]] = defaultdict(set)
     observed: defaultdict[str, list[Outcome]] = defaultdict(list)
     for number in range(_RUNS_MAX):
         for action, outcome in release(number).items():
-            allowed[action].add(expected(action, outcome.result))
+            allowed[action].update(expected(action, outcome.result))
         for action, outcome in later(number).items():
             observed[action].append(outcome)
         assert allowed.keys() == observed.keys()

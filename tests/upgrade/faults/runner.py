@@ -36,19 +36,26 @@ def _reason(errors):
         return ""
 
 
-def _run_chain(functions, chain, output):
+def _run(functions, words):
+    with tempfile.TemporaryFile("w+", errors="replace") as file:
+        began = time.monotonic()
+        process = _context.Process(target=_call, args=(functions[words[0]], words, file))
+        process.start()
+        process.join()
+        seconds = time.monotonic() - began
+        file.seek(0)
+        errors = file.read()
+    result = f"exit {process.exitcode} {_reason(errors)}".strip() if process.exitcode else "ok"
+    return {"result": result, "seconds": seconds, "errors": errors[-600:]}
+
+
+def _run_chain(functions, before_each, chain, output):
     outcomes = {}
     for name, words in chain:
-        with tempfile.TemporaryFile("w+", errors="replace") as file:
-            began = time.monotonic()
-            process = _context.Process(target=_call, args=(functions[words[0]], words, file))
-            process.start()
-            process.join()
-            seconds = time.monotonic() - began
-            file.seek(0)
-            errors = file.read()
-        result = f"exit {process.exitcode} {_reason(errors)}".strip() if process.exitcode else "ok"
-        outcomes[name] = {"result": result, "seconds": seconds, "errors": errors[-600:]}
+        for command in before_each:
+            prepared = _run(functions, command)
+            assert prepared["result"] == "ok", prepared
+        outcomes[name] = _run(functions, words)
     output.write_text(json.dumps(outcomes))
 
 
@@ -68,7 +75,7 @@ def main():
         for chains in given["phases"]:
             files = [Path(directory, str(number)) for number in range(len(chains))]
             processes = [
-                _context.Process(target=_run_chain, args=(functions, chain, file))
+                _context.Process(target=_run_chain, args=(functions, given["before_each"], chain, file))
                 for chain, file in zip(chains, files, strict=True)
             ]
             for process in processes:

@@ -123,10 +123,6 @@ def _lock(site: Site) -> None:
     site.pool.await_states(["LOCKED"] * 3)
 
 
-def _inject(options: str, site: Site) -> None:
-    site.run(f"mhsm fault add {options}")
-
-
 @dataclass(frozen=True)
 class State:
     """``enter`` disrupts a new pool of this ``kind``. The table's ``steps`` run after the users' actions."""
@@ -139,6 +135,8 @@ class State:
     """Whether most actions wait for their deadline. Those that are independent then run concurrently."""
     last_steps: tuple[Step, ...] = ()
     """Steps that end the state."""
+    before_each: tuple[str, ...] = ()
+    """Commands that restore the state before each action."""
     down: int = 0
     """The partition that the table's steps call ``down``."""
 
@@ -150,6 +148,17 @@ _OBJECT_STEPS = tuple(step for step in outage_table.ACTIVE_POOL if step.line.spl
 # "mhsm kill" would resume a partition.
 _OUTAGE_STEPS = tuple(step for step in outage_table.ACTIVE_POOL if step.line.split()[1] != "kill")
 _outage = partial(State, steps=_OUTAGE_STEPS, serves=False, waits=True)
+
+
+def _failing(options: str) -> State:
+    """Fail each action's first requests: more than Azure's SDK retries, but fewer than the Python clients do.
+
+    A fault without an end would last until a call's deadline, where timing decides about the error.
+    """
+    before_each = ("mhsm fault clear", f"mhsm fault add {options} --count 5")
+    return State(lambda _: None, _OBJECT_STEPS, before_each=before_each)
+
+
 _ERRORS = {
     **{str(status): f"--status {status}" for status in (401, 403, 429, 500, 503)},
     **{f"reset-{when}": f"--connection-reset {when}" for when in ("before", "after")},
@@ -171,11 +180,8 @@ STATES = {
     "inactive": State(lambda _: None, kind="inactive", serves=False, last_steps=tuple(outage_table.NEW_POOL)),
     "machine-off": State(lambda site: site.run("mhsm down", at=site.machines[1]), kind="machines", down=1),
     "machines-paused": State(lambda site: site.pause(*ALL), (), "machines", serves=False, waits=True),
-    "fault-latency": State(partial(_inject, "--latency 700ms"), _OBJECT_STEPS),
-    **{
-        f"fault-{name}": State(partial(_inject, options), _OBJECT_STEPS, serves=False, waits=True)
-        for name, options in _ERRORS.items()
-    },
+    "fault-latency": State(lambda site: site.run("mhsm fault add --latency 700ms"), _OBJECT_STEPS),
+    **{f"fault-{name}": _failing(options) for name, options in _ERRORS.items()},
 }
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.retries import report_retry
 from tests.upgrade.faults.actions import Outcome, observe, phases
-from tests.upgrade.faults.comparison import COMPARED, INTENDED, differences, expected_result
+from tests.upgrade.faults.comparison import COMPARED, INTENDED, differences, expected_results
 from tests.upgrade.faults.states import STATES
 from tests.upgrade.pool_cache import cache_key
 from tests.upgrade.released import CURRENT, LATEST, ROOT, VERSION_1_4, VERSION_1_5
@@ -56,7 +56,7 @@ def observer(request, program_of):
 def assert_no_differences(observer, releases, state, only=()):
     lines = []
     for release in releases:
-        expected = partial(expected_result, release, state)
+        expected = partial(expected_results, release, state)
         found = differences(observer(release, state, only), observer(None, state, only), expected)
         lines += [f"since {release.version}, {action}: {text}" for action, text in found.items()]
     assert not lines, "\n".join(lines)
