@@ -19,7 +19,7 @@ from typing import Any
 from hsm_pool.client.call_queue import CallQueues, ticket_for
 from hsm_pool.client.calls import ATTEMPT_SECONDS, Call
 from hsm_pool.client.errors import CallIndefinite, PoolClosed
-from hsm_pool.client.hedging import HedgingPolicy
+from hsm_pool.client.hedging import INITIAL_DELAY_SECONDS, HedgingPolicy
 from hsm_pool.client.retry import (
     Attempts,
     RetryCounts,
@@ -167,7 +167,7 @@ class HedgedCall:
                 self._not_before = now + delay
             else:
                 delay *= 2**self._shortened
-                self._short = self._is_read_only and delay < seconds and self._can_try_other()
+                self._short = self._is_read_only and delay < seconds and self._may_cancel_after(delay)
                 seconds = delay if self._short else seconds
             return Send(index, seconds)
 
@@ -259,6 +259,16 @@ class HedgedCall:
             and now < self._deadline
             and self._can_try_other()
         )
+
+    def _may_cancel_after(self, delay: float) -> bool:
+        """Return whether a read's attempt may end early, in favour of another partition.
+
+        A slow key is slow at every partition. Its round fails unless a working one gets the whole timeout.
+        """
+        if self._shortened and delay > INITIAL_DELAY_SECONDS:
+            return False
+        tried = self._attempts.tried | self._in_flight.keys()
+        return self._balancer.hedging.has_credit and self._balancer.rotation.has_healthy(tried)
 
     def _can_try_other(self) -> bool:
         has_other = len(self._attempts.tried | self._in_flight.keys()) < self._balancer.partitions

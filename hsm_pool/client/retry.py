@@ -103,6 +103,9 @@ class Rotation:
             self._next = (index + 1) % self.count
         return index
 
+    def has_healthy(self, tried: Collection[int]) -> bool:
+        return any(index not in tried and index not in self._check_at for index in range(self.count))
+
     def stay(self, index: int) -> None:
         """Choose partition ``index``, which has just completed a call, for the next call too.
 

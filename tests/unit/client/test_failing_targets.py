@@ -155,6 +155,24 @@ def test_slow_keys_leave_room_for_a_healthy_one(kind, keys, spacing, order):
     assert max(call.seconds for call in healthy) < (2 * LATENCY if keys < 3 else 2.2)
 
 
+@pytest.mark.parametrize("seconds", [0.3, 0.7, 1.05])
+@pytest.mark.parametrize("is_warm", [False, True])
+@pytest.mark.parametrize("paused", [None, 0, 1, 2])
+def test_a_burst_to_a_slow_key_completes_beside_a_paused_partition(paused, is_warm, seconds):
+    def respond(name, index):
+        if index == paused:
+            return NEVER, None
+        return LATENCY if name == HEALTHY else seconds, None
+
+    simulation = Simulation(respond)
+    for number in range(20 if is_warm else 0):
+        simulation.after(number / 10, partial(SimulatedCall, simulation, calls.get_key(HEALTHY)))
+    for _ in range(48):
+        simulation.after(3, partial(SimulatedCall, simulation, calls.get_key("keys/slow")))
+    simulation.run()
+    assert not any(call.error for call in simulation.calls)
+
+
 @pytest.mark.parametrize("kind", CALLS)
 @pytest.mark.parametrize("names", [1, 30, 1000])
 @pytest.mark.parametrize("error", [errors.NotFresh, errors.Overloaded])
