@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import queue
 import signal
 from contextlib import ExitStack
 from functools import partial
@@ -17,6 +18,7 @@ from hsm_pool.identity.administrator_check import combine
 from hsm_pool.identity.issuer import Issuer
 from hsm_pool.identity.issuer_files import SIGNING_KEY, load_or_create_key
 from hsm_pool.partition.core.access.roles import CRYPTO_USER
+from mhsm.crypto.v1 import crypto_pb2
 from tests.support.loopback_machines import ALL
 from tests.support.rest_client import send, token_of
 from tests.support.running_pool import mhsm
@@ -69,8 +71,16 @@ def test_g2_a_provisional_token_works_only_while_the_administrator_has_its_role(
         for call in calls:
             call()
         assert rest_status(exchanged["access_token"]) == 200
+        messages = queue.SimpleQueue()
+        stream = client.stream(iter(messages.get, None))
+        sign = crypto_pb2.SignRequest(name="keys/signer", algorithm="ES256", digests=[bytes(32)])
+        messages.put(crypto_pb2.StreamOperationsRequest(sign=sign))
+        assert not next(stream).HasField("error")
         (assignment,) = other.list_role_assignments("/", PRINCIPAL)
         other.delete_role_assignment(assignment.name)
+        messages.put(crypto_pb2.StreamOperationsRequest(sign=sign))
+        messages.put(None)
+        assert [response.HasField("error") for response in stream] == [True]
         for call in calls:
             with pytest.raises(PermissionDenied, match="provisional"):
                 call()

@@ -305,6 +305,8 @@ class RequestPipeline:
             with slot as admitted:
                 running = _operation_deadline(rule, deadline, admitted)
                 call = Call(stream.caller, rule, record, running, vault=stream.vault)
+                if call.identity.is_provisional:
+                    self._check_provisional(call)
                 response = handler(call)
             self._audit_success(call, None)
         except Exception as error:  # noqa: BLE001 - translated
