@@ -93,7 +93,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "chaos detects that a restored machine's empty etcd member votes",
         "G1",
         "hsm_pool/node/etcd/store_disk.py",
-        "            return self._allowed and not self.lost\n",
+        "            return self._disk.may_start\n",
         "            return True\n",
         (f"{_OVERLAP}[disks]",),
         elsewhere=(("hsm_pool/node/etcd/store_disk.py", "store_member.has_own_machine(settings)", "False"),),

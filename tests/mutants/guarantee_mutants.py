@@ -703,8 +703,8 @@ MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "an older image of a disk is accepted",
         "G1",
-        "hsm_pool/node/etcd/store_disk.py",
-        "if view.version > sent[peer].version:",
+        "hsm_pool/node/etcd/disk_rule.py",
+        "if event.view.version > event.sent:",
         "if False:",
         (
             (

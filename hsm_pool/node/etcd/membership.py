@@ -8,25 +8,15 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterable, Sequence
-from enum import Enum
 from typing import Final
 
 import grpc
 
 from hsm_pool.common import inner_channels, interpreter
 from hsm_pool.common.settings import Identity, StoreMemberSettings
+from hsm_pool.node.etcd.disk_rule import Membership
 
 _CALL_SECONDS: Final = 2.0
-
-
-class Membership(Enum):
-    NO_MAJORITY = "no-majority"
-    INITIAL = "initial"
-    """The member is one of the cluster's first three, and has never started."""
-    ADDED = "added"
-    """A replacement added the member, and it has never started."""
-    USED = "used"
-    """The member has started before, or was removed."""
 
 
 def command(member: StoreMemberSettings, endpoints: Iterable[str]) -> list[str]:

@@ -15,7 +15,7 @@ from hsm_pool.common import interpreter
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.etcd_versions import Version
 from hsm_pool.common.settings import NodeSettings, StoreMemberSettings, listened_on
-from hsm_pool.node.etcd import etcd_binary, etcd_wrapper, version_record
+from hsm_pool.node.etcd import etcd_binary, etcd_wrapper, member_log, version_record
 
 _CIPHERS = ",".join(
     (
@@ -64,31 +64,11 @@ def with_binary(settings: NodeSettings) -> NodeSettings:
     )
 
 
-def has_joined(settings: NodeSettings) -> bool:
-    """Return whether the node's etcd member has obtained its member id.
-
-    A member that joins a running cluster obtains its id by looking up its own address in the cluster's
-    current member list. etcd stores the id when it creates its write-ahead log, so this function checks that
-    the log exists.
-
-    The result is True for a node that runs no etcd member.
-    """
-    return settings.store_member is None or has_log(Path(settings.store_member.data_directory))
-
-
-def has_log(data_directory: Path) -> bool:
-    # etcd renames the directory into place with the log in it; another user may own it.
-    try:
-        return (data_directory / "member" / "wal").is_dir()
-    except PermissionError:  # the agent has no access before the member's first start
-        return False
-
-
 def mark_identity_used(node: Path) -> None:
     """If the node's member has data, keep copies of the node's identity from ever starting a new cluster."""
     marker = node / USED_MARKER
     with suppress(OSError):  # the identity may be read-only; the other nodes then provide the evidence
-        if has_log(node / "store") and not marker.parent.is_symlink() and not marker.exists():
+        if not marker.exists() and not marker.parent.is_symlink() and member_log.exists(node / "store"):
             write_atomically(marker, b"")
 
 

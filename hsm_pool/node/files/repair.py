@@ -110,7 +110,7 @@ def _certify(directory: Path, path: Path) -> None:
 
 
 def _remove_if_without_log(wal: Path) -> None:
-    """Let the node agent, which cannot list this directory, see that its etcd member has lost its log."""
+    """Let the node agent see that the log is lost, even in a sandbox that lacks setfsuid(2)."""
     if not wal.is_symlink() and not any(file.lstat().st_size for file in wal.glob("*.wal")):
         wal.rename(wal.with_name(f"wal.damaged-{time.time_ns()}"))
 

@@ -20,7 +20,7 @@ from hsm_pool.common import interpreter, logs, process_environment
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.settings import REST_SOCKET, NodeSettings, StoreMemberSettings
 from hsm_pool.errors import FirmwareRefused
-from hsm_pool.node.etcd import store_member
+from hsm_pool.node.etcd import disk_rule, store_member
 from hsm_pool.node.etcd.store_disk import StoreDisk
 from hsm_pool.node.forking.spares import Spare
 from hsm_pool.node.supervision import ownership
@@ -145,10 +145,12 @@ def run(
         member = Child("store", (), logs, _STORE_BACKOFF_SECONDS, run_as=member_runs_as)
         children.insert(0, member)
         _prepare_store(settings.store_member, users)  # until then, the agent cannot see the member's log
-    disk = StoreDisk(settings, admitted.number)
+    disk = StoreDisk(settings, admitted.number, users.store_member if users else None)
     version = INSTALLED
     query = partial(query_membership, settings.store_member, other_members, member_runs_as)
-    watch = AdmissionWatch(settings, admitted.number, query, disk.skip_admission)
+    watch = AdmissionWatch(
+        settings, admitted.number, query, lambda number: disk.apply(disk_rule.AdmissionUsed(number))
+    )
     disk_watch = DiskWatch(settings, disk, query)
     _announce_exit(settings, notices)
     with selectors.DefaultSelector() as selector:
@@ -160,7 +162,7 @@ def run(
             if new:
                 _log.warning("replacement partition admitted", number=new.number)
                 _replace(settings, new, partition, member, users)
-                disk.admit(new.number)
+                disk.apply(disk_rule.Admitted(new.number))
                 changed = True
             changed = disk.poll() or changed
             _kill_if_hung(settings, partition, version)
@@ -197,6 +199,8 @@ def run(
         member.stop(_STORE_STOP_SECONDS, partial(store_member.has_successor, settings.store_member))
     watch.close()
     disk_watch.close()
+    disk.follow_log()
+    disk.close()
     notices.close()
 
 
@@ -212,7 +216,7 @@ def _take_verdict(watch: DiskWatch, disk: StoreDisk, member: Child | None) -> bo
     """If the disk's state has changed, stop the etcd member or schedule its start, and return True."""
     if not watch.take_change() or member is None:
         return False
-    if disk.rejected:
+    if disk.current.state is disk_rule.State.REJECTED:
         member.kill()
     elif member.process is None:
         member.start_at = time.monotonic()
@@ -309,6 +313,6 @@ def _report(settings: NodeSettings, partition: Child, member: Child | None, disk
             "partition": partition.failures,
             "store_member": member.failures if member else 0,
         },
-        "store_disk_lost": disk.lost,
+        "store_disk_lost": disk.current.is_lost,
     }
     print(json.dumps(event), flush=True)

@@ -1,4 +1,4 @@
-"""Collects the other nodes' evidence about this node's disk, from which ``StoreDisk`` decides."""
+"""Collects the other nodes' evidence about this node's disk, from which ``disk_rule`` decides."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from hsm_pool.common.disk_reports import DiskReport, DiskVersion, PeerView
 from hsm_pool.common.settings import NodeSettings, StoreMemberSettings
 from hsm_pool.common.threads import WorkerPool
 from hsm_pool.limits import PARTITIONS
-from hsm_pool.node.etcd import membership, store_member
-from hsm_pool.node.etcd.membership import Membership
+from hsm_pool.node.etcd import disk_rule, membership, store_member
+from hsm_pool.node.etcd.disk_rule import Membership
 from hsm_pool.node.etcd.store_disk import StoreDisk
 from hsm_pool.node.supervision import processes
 from mhsm.node.v1 import node_pb2, node_pb2_grpc
@@ -60,7 +60,7 @@ def query_membership(
 class DiskWatch:
     """Runs a thread that reports the disk's changes to the other partitions.
 
-    ``reader`` becomes readable when the disk's member may start, or when the disk is found to be lost.
+    ``reader`` becomes readable when the other nodes' evidence has changed the disk's state.
     """
 
     def __init__(self, settings: NodeSettings, disk: StoreDisk, query: Callable[[], Membership]) -> None:
@@ -94,25 +94,29 @@ class DiskWatch:
         os.close(self.reader)
 
     def _run(self) -> None:
-        disk = self._disk
         while not self._stopping.is_set():
-            before = (disk.allowed, disk.lost)
-            disk.count_change()
-            reports = {peer: disk.report_for(peer) for peer in self._channels}
-            due = {peer: report for peer, report in reports.items() if self._is_due(peer, report)}
-            disk.observe_peers(due, self._send(due))
-            if disk.needs_consent and not self._stopping.is_set():
-                admission = disk.admission
-                disk.observe_membership(admission, self._query())
-            if (disk.allowed, disk.lost) == before:
-                self._stopping.wait(_ROUND_SECONDS)
-            else:
+            before = self._disk.current
+            self._round()
+            after = self._disk.current
+            if after.state is not before.state:
                 os.eventfd_write(self.reader, 1)
+            elif after.compared == before.compared:  # otherwise a peer can now get the current counter
+                self._stopping.wait(_ROUND_SECONDS)
 
-    def _is_due(self, peer: int, report: DiskReport) -> bool:
+    def _round(self) -> None:
+        self._disk.follow_log()
+        disk = self._disk.current
+        reports = {peer: disk_rule.report_for(disk, peer) for peer in self._channels}
+        due = {peer: report for peer, report in reports.items() if self._is_due(disk, peer, report)}
+        self._disk.observe_peers(due, self._send(due))
+        disk = self._disk.current
+        if disk.needs_consent and not self._stopping.is_set():
+            self._disk.apply(disk_rule.MembersResponded(disk.admission, self._query()))
+
+    def _is_due(self, disk: disk_rule.Disk, peer: int, report: DiskReport) -> bool:
         # A partition keeps everything but the version only for a few seconds.
         is_repeated = report.lost or report.used_admission > 0
-        return is_repeated or self._disk.awaits(peer) or report != self._delivered[peer]
+        return is_repeated or disk_rule.awaits(disk, peer) or report != self._delivered[peer]
 
     def _call(self, peer: int, report: DiskReport) -> node_pb2.GetAdmissionResponse:
         stub = node_pb2_grpc.NodeServiceStub(self._channels[peer])

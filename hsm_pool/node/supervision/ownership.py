@@ -1,8 +1,8 @@
 """Sets directory ownership when the partition, etcd member and node agent run as different users.
 
 The agent's group may enter the partition's and the etcd member's directories, but may not list them. This
-lets the agent read the partition's start counter and lock file, and check that the member's write-ahead log
-exists. All other files in those directories are accessible only to their owner.
+lets the agent read the partition's start counter and lock file. All other files in those directories are
+accessible only to their owner, so the agent reads the member's write-ahead log as the member's user.
 """
 
 from __future__ import annotations

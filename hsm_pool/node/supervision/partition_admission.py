@@ -26,7 +26,7 @@ from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.settings import NodeSettings
 from hsm_pool.errors import FirmwareRefused
 from hsm_pool.node.etcd import store_disk
-from hsm_pool.node.etcd.membership import Membership
+from hsm_pool.node.etcd.disk_rule import Membership
 from hsm_pool.node.supervision import ownership
 from hsm_pool.node.supervision.exit_notice import incarnation, read_incarnation
 from hsm_pool.node.supervision.ownership import NodeUsers

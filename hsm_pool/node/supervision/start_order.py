@@ -14,7 +14,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.node.etcd import store_member
+from hsm_pool.node.etcd import member_log
 from hsm_pool.node.supervision.processes import Child
 
 _POLL_SECONDS: Final = 0.01
@@ -57,4 +57,4 @@ class StartOrder:
 
 
 def _is_new(directory: Path | None) -> bool:
-    return directory is not None and not store_member.has_log(directory)
+    return directory is not None and not member_log.exists(directory)

@@ -27,7 +27,7 @@ from hsm_pool.client.connection import ClientIdentity, Connection
 from hsm_pool.common import settings
 from hsm_pool.common.settings import NodeSettings, PartitionSettings, Peer, TraceSettings
 from hsm_pool.errors import MHSMError
-from hsm_pool.node.etcd.membership import Membership
+from hsm_pool.node.etcd.disk_rule import Membership
 from hsm_pool.node.provisioning.layout import NewPool, provision
 from hsm_pool.node.supervision import exit_notice, partition_admission
 from hsm_pool.node.supervision.exit_notice import ExitNotices

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import itertools
+import json
+import os
 import shutil
 from dataclasses import replace
 from pathlib import Path
@@ -12,9 +14,10 @@ import pytest
 from hsm_pool.common.disk_reports import PeerView
 from hsm_pool.common.settings import NodeSettings
 from hsm_pool.node.etcd import store_member
-from hsm_pool.node.etcd.membership import Membership
+from hsm_pool.node.etcd.disk_rule import Admitted, Membership, MembersResponded, State, report_for
 from hsm_pool.node.etcd.store_disk import StoreDisk
 from hsm_pool.partition.runtime.peer_disks import PeerDisks
+from tests.support import member_logs
 from tests.unit.node.supervision.node_directory import node
 
 
@@ -22,9 +25,10 @@ def settings_of(directory: Path) -> NodeSettings:
     return node(directory, 1)
 
 
-def log_of(directory: Path) -> Path:
-    """Return the member's WAL directory, as etcd creates it."""
-    return directory / "store" / "member" / "wal"
+def write_log(directory: Path) -> None:
+    member_logs.create(directory / "store")
+    segment = member_logs.segment_of(directory / "store")
+    os.utime(segment, (0, segment.stat().st_size))  # the kernel's timestamps are too coarse for these tests
 
 
 @pytest.mark.parametrize("admission", [0, 3])
@@ -32,33 +36,33 @@ def test_a_member_starts_on_an_empty_disk_once(tmp_path: Path, admission: int) -
     """Including the initial member, which etcd rejects only if it reaches its peers; also after kill -9."""
     settings = settings_of(tmp_path)
     disk = StoreDisk(settings, admission)
-    disk.observe_membership(admission, Membership.ADDED)
+    disk.apply(MembersResponded(admission, Membership.ADDED))
     disk.poll()
     assert (disk.may_start(), disk.joining, disk.creating_log) == (True, admission > 0, True)
-    log_of(tmp_path).mkdir(parents=True)
+    write_log(tmp_path)
     disk.poll()
     for again in (disk, StoreDisk(settings, admission)):
         assert (again.may_start(), again.joining, again.creating_log) == (True, False, False)
     shutil.rmtree(tmp_path / "store")
     for again in (disk, StoreDisk(settings, admission)):
         again.poll()
-        assert (again.may_start(), again.lost, again.joining) == (False, True, False)
+        assert (again.may_start(), again.current.is_lost, again.joining) == (False, True, False)
 
 
 def test_a_new_member_begins_on_an_empty_disk(tmp_path: Path) -> None:
     settings = settings_of(tmp_path)
-    log_of(tmp_path).mkdir(parents=True)
+    write_log(tmp_path)
     disk = StoreDisk(settings, 0)
     disk.poll()
     shutil.rmtree(tmp_path / "store")
-    disk.admit(1)
+    disk.apply(Admitted(1))
     restarted = StoreDisk(settings, 1)
     assert not restarted.may_start(), "its directory may be a copy"
-    restarted.observe_membership(1, Membership.ADDED)
+    restarted.apply(MembersResponded(1, Membership.ADDED))
     for again in (disk, restarted):
         again.poll()
-        assert (again.may_start(), again.lost, again.joining) == (True, False, True)
-    log_of(tmp_path).mkdir(parents=True)
+        assert (again.may_start(), again.current.is_lost, again.joining) == (True, False, True)
+    write_log(tmp_path)
     disk.poll()
     shutil.rmtree(tmp_path / "store")
     assert not disk.may_start()
@@ -84,14 +88,14 @@ class Machine:
 
     def report(self, disk, *peers, has_data=True):
         for _ in range(2):  # the first round compares, and the second stores a new version
-            disk.count_change()
-            sent = {peer: disk.report_for(peer) for peer in (1, 2)}
+            disk.follow_log()
+            sent = {peer: report_for(disk.current, peer) for peer in (1, 2)}
             known = {peer: PeerDisks(self.parent / str(peer)).record(0, sent[peer]) for peer in peers}
             disk.observe_peers(sent, {peer: PeerView(known[peer], has_data) for peer in peers})
 
     def found_pool(self):
         disk = self.start(1, 2, has_data=False)
-        log_of(self.node).mkdir(parents=True)
+        write_log(self.node)
         assert disk.poll()
         self.report(disk, 1, 2)
         return disk
@@ -113,12 +117,12 @@ PEERS = [(), (1,), (2,), (1, 2)]
 )
 def test_an_empty_member_needs_a_new_pool_or_an_unused_id(tmp_path, peers, has_data, admission, membership):
     disk = Machine(tmp_path).start(*peers, admission=admission, has_data=has_data)
-    disk.observe_membership(admission, membership)
+    disk.apply(MembersResponded(admission, membership))
     is_new_pool = bool(peers) and not has_data and admission == 0
     is_unused = (admission, membership) in {(0, Membership.INITIAL), (1, Membership.ADDED)}
     assert disk.may_start() == (is_new_pool or is_unused)
     if admission and membership is Membership.USED:
-        assert disk.report_for(1).used_admission == admission
+        assert report_for(disk.current, 1).used_admission == admission
 
 
 def test_on_one_machine_an_empty_member_needs_consent_if_another_node_has_data(tmp_path):
@@ -127,7 +131,7 @@ def test_on_one_machine_an_empty_member_needs_consent_if_another_node_has_data(t
     (tmp_path / "1/partition/head").write_bytes(b"x")
     disk = StoreDisk(settings_of(tmp_path / "0"), 0)
     assert not disk.may_start()
-    disk.observe_membership(0, Membership.INITIAL)
+    disk.apply(MembersResponded(0, Membership.INITIAL))
     assert disk.may_start()
 
 
@@ -135,25 +139,23 @@ def test_a_copy_of_a_used_identity_does_not_found_a_pool(tmp_path):
     machine = Machine(tmp_path)
     store_member.mark_identity_used(machine.node)
     assert machine.start(1, has_data=False).may_start()
-    log_of(machine.node).mkdir(parents=True)
+    write_log(machine.node)
     store_member.mark_identity_used(machine.node)
     shutil.rmtree(machine.node / "store")
     disk = machine.start(1, has_data=False)
-    assert (disk.may_start(), disk.lost) == (False, True)
+    assert (disk.may_start(), disk.current.is_lost) == (False, True)
 
 
-@pytest.mark.parametrize("change", ["restart", "write", "replacement"])
+@pytest.mark.parametrize("change", ["write", "replacement"])
 @pytest.mark.parametrize(("witnesses", "responding"), list(itertools.product(PEERS, PEERS)), ids=str)
 def test_an_image_is_rejected_by_any_peer_that_saw_a_later_change(tmp_path, change, witnesses, responding):
     machine = Machine(tmp_path)
     disk = machine.found_pool()
     machine.take_image()
-    if change == "restart":
-        disk = machine.start()
-    elif change == "write":
-        (machine.node / "partition/head").write_bytes(b"x")
+    if change == "write":
+        write_log(machine.node)
     else:
-        disk.admit(1)
+        disk.apply(Admitted(1))
     machine.report(disk, *witnesses)
     machine.restore_image()
 
@@ -161,13 +163,21 @@ def test_an_image_is_rejected_by_any_peer_that_saw_a_later_change(tmp_path, chan
     has_voted = disk.may_start()
     assert has_voted == bool(responding and not set(responding) & set(witnesses))
     machine.report(disk, 1, 2)
-    assert disk.rejected == bool(witnesses)
-    assert disk.report_for(1).newest_partition == (witnesses[0] if has_voted and witnesses else None)
-    assert machine.start().rejected == disk.rejected
+    assert (disk.current.state is State.REJECTED) == bool(witnesses)
+    assert report_for(disk.current, 1).newest_partition == (witnesses[0] if has_voted and witnesses else None)
+    assert machine.start().current.is_lost == bool(witnesses)
 
 
 @pytest.mark.parametrize(
-    "content", [None, b"", b"[]", b'{"admission": "0"}', b'{"admission": 0, "counter": -1}']
+    "content",
+    [
+        None,
+        b"",
+        b"[]",
+        b'{"admission": "0"}',
+        b'{"admission": 0, "counter": -1}',
+        b'{"admission": 0, "log": [0, "", 0]}',
+    ],
 )
 def test_a_member_with_data_starts_without_a_readable_record(tmp_path, content):
     machine = Machine(tmp_path)
@@ -178,3 +188,52 @@ def test_a_member_with_data_starts_without_a_readable_record(tmp_path, content):
         record.write_bytes(content)
     assert machine.start(1).may_start()
     assert machine.start(2).may_start()
+
+
+@pytest.mark.parametrize("restarts_agent", [False, True])
+@pytest.mark.parametrize("damage", ["deleted", "cut"])
+def test_a_member_stays_down_until_its_log_is_back(tmp_path, damage, restarts_agent):
+    machine = Machine(tmp_path)
+    disk = machine.found_pool()
+    write_log(machine.node)
+    machine.report(disk)
+    segment = member_logs.segment_of(machine.node / "store")
+    content = segment.read_bytes()
+    segment.unlink()
+    if damage == "cut":
+        segment.write_bytes(content[: len(content) // 2])
+    if restarts_agent:
+        disk = machine.start(1)
+    assert not disk.may_start()
+    assert report_for(disk.current, 1).lost
+    segment.write_bytes(content)
+    disk.may_start()
+    machine.report(disk, 1)
+    assert disk.may_start()
+
+
+def test_a_counter_that_cannot_be_stored_is_not_reported(tmp_path):
+    machine = Machine(tmp_path)
+    disk = machine.found_pool()
+    before = report_for(disk.current, 1)
+    record = machine.node / "store-member.json"
+    record.unlink()
+    record.mkdir()
+    write_log(machine.node)
+    machine.report(disk, 1)
+    assert report_for(disk.current, 1) == before
+    assert disk.may_start()
+
+
+def test_a_rejection_is_stored_in_the_format_of_release_1_5(tmp_path):
+    machine = Machine(tmp_path)
+    disk = machine.found_pool()
+    for is_last in (False, True):
+        write_log(machine.node)
+        machine.report(disk, 1)
+        if not is_last:
+            machine.take_image()
+    machine.restore_image()
+    machine.start(1)
+    stored = json.loads((machine.node / "store-member.json").read_text())
+    assert stored == {"admission": 0, "counter": 2, "rejected": True, "newest_partition": None}

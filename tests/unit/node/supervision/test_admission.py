@@ -13,9 +13,12 @@ import pytest
 
 from hsm_pool.common.settings import FirmwareSettings
 from hsm_pool.node.etcd import store_member
+from hsm_pool.node.etcd.disk_rule import Admitted
+from hsm_pool.node.etcd.store_disk import StoreDisk
 from hsm_pool.node.supervision import partition_admission as admission
 from hsm_pool.node.supervision.partition_admission import Admission
 from hsm_pool.partition.firmware.slots import Slots
+from tests.support import member_logs
 from tests.unit.node.supervision.node_directory import node
 
 NEW = Admission(1, 4, done=False)
@@ -151,10 +154,14 @@ def test_a_member_joins_only_in_place_of_a_dead_one(tmp_path: Path) -> None:
 def test_a_member_has_joined_once_it_has_persisted_its_id(tmp_path: Path) -> None:
     """The new partition starts only then; if visible earlier, it could be replaced again meanwhile."""
     settings = node(tmp_path, 1)
-    assert not store_member.has_joined(settings)
-    (tmp_path / "store" / "member" / "wal.tmp").mkdir(parents=True)
-    (tmp_path / "store" / "member" / "wal.tmp" / "0.wal").touch()
-    assert not store_member.has_joined(settings), "the log is not whole yet"
-    (tmp_path / "store" / "member" / "wal.tmp").rename(tmp_path / "store" / "member" / "wal")
-    assert store_member.has_joined(settings)
-    assert store_member.has_joined(replace(settings, store_member=None)), "with an external store"
+    disk = StoreDisk(settings, 0)
+    disk.apply(Admitted(1))
+    member_logs.create(tmp_path / "store")
+    log = tmp_path / "store" / "member" / "wal"
+    log.rename(log.with_suffix(".tmp"))
+    disk.poll()
+    assert disk.joining, "the log is not whole yet"
+    log.with_suffix(".tmp").rename(log)
+    disk.poll()
+    assert not disk.joining
+    assert not StoreDisk(replace(settings, store_member=None), 2).joining, "with an external store"

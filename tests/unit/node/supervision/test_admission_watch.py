@@ -15,7 +15,7 @@ import pytest
 
 from hsm_pool.common import settings
 from hsm_pool.common.settings import NodeSettings, PartitionSettings
-from hsm_pool.node.etcd.membership import Membership
+from hsm_pool.node.etcd.disk_rule import Membership
 from hsm_pool.node.provisioning.layout import NewPool, provision
 from hsm_pool.node.supervision import partition_admission
 from hsm_pool.node.supervision.partition_admission import Admission, AdmissionWatch

@@ -9,6 +9,7 @@ import pytest
 from hsm_pool.node.supervision import start_order
 from hsm_pool.node.supervision.processes import Child
 from hsm_pool.node.supervision.start_order import StartOrder
+from tests.support import member_logs
 
 
 @pytest.fixture
@@ -27,7 +28,7 @@ def due(agents: list[Child]) -> list[int]:
 
 
 def create_log(member: Path) -> None:
-    (member / "member" / "wal").mkdir(parents=True)
+    member_logs.create(member)
 
 
 def test_a_new_member_waits_for_the_log_of_the_previous_one(members: list[Path]) -> None:

@@ -98,7 +98,7 @@ class DiskVersion(_message.Message):
     admission: _builtins.int
     """The admission that created the node's etcd member; 0 for the original member."""
     counter: _builtins.int
-    """Increases at each start of the agent, and after writes; 0 while the member has no data."""
+    """Increases when the log of the etcd member grows; 0 while the member has no data."""
     def __init__(
         self,
         *,

@@ -1,0 +1,188 @@
+"""Reads how far an etcd member's write-ahead log reaches, and checks that it still does.
+
+etcd itself refuses to start with most damage to its files. But it creates a new log if it finds no segment,
+and it accepts a newest segment that ends early, as if the missing records had never been written.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import re
+import zlib
+from collections.abc import Callable
+from pathlib import Path
+from typing import BinaryIO, Final, TypeVar
+
+from hsm_pool.common import logs
+from hsm_pool.common.atomic_write import fsync_path
+from hsm_pool.common.threads import WorkerPool
+from hsm_pool.node.etcd.disk_rule import LogMark
+
+_T = TypeVar("_T")
+_log = logs.ProblemLogger()
+_SEGMENT_NAME: Final = re.compile(r"[0-9a-f]{16}-[0-9a-f]{16}\.wal")
+_HEADER_BYTES: Final = 8
+_SEGMENT_BYTES_MAX: Final = 1024 * 1024 * 1024
+"""etcd begins a new segment after the first batch of records that passes 64 MB."""
+_CHUNK_BYTES: Final = 1024 * 1024
+_PR_SET_DUMPABLE: Final = 4
+
+
+def exists(data_directory: Path) -> bool:
+    return includes(data_directory, None)
+
+
+def includes(data_directory: Path, mark: LogMark | None) -> bool:
+    """Return whether the member has a log, and that log has all records up to ``mark``."""
+    try:
+        segment = _newest_segment(data_directory)
+        with _open(segment) as file:
+            if not _record_bytes(file.read(_HEADER_BYTES)):
+                return False
+            if mark is None or _number(segment) > mark.segment:
+                return True  # etcd verifies that each segment continues the previous one
+            file.seek(0)
+            return _number(segment) == mark.segment and _checksum(file, mark.size_bytes, 0) == mark.checksum
+    except PermissionError:  # this thread could not become the member's user
+        return os.path.isdir(data_directory / "member" / "wal")  # noqa: PTH112 - it never raises
+    except OSError:
+        return False
+
+
+def advance(data_directory: Path, mark: LogMark | None) -> LogMark | None:
+    """Return a later mark than ``mark``, or None if the log has not grown. Raise OSError.
+
+    The mark excludes the last record, which etcd may still be writing.
+    """
+    segment = _newest_segment(data_directory)
+    start = LogMark(_number(segment), 0, 0)
+    if mark and mark.segment > start.segment:
+        return None
+    if mark and mark.segment == start.segment:
+        start = mark
+    with _open(segment) as file:
+        end = _last_record_offset(file, start.size_bytes)
+        if end == start.size_bytes:
+            return None
+        file.seek(start.size_bytes)
+        checksum = _checksum(file, end - start.size_bytes, start.checksum)
+        # etcd may not have synced these records yet, and a power cut must not leave the mark ahead of them.
+        os.fdatasync(file.fileno())
+    if checksum is None:
+        return None
+    if start.size_bytes == 0:
+        fsync_path(segment.parent)
+    return LogMark(start.segment, end, checksum)
+
+
+def _newest_segment(data_directory: Path) -> Path:
+    segments = (data_directory / "member" / "wal").iterdir()
+    newest = max((path for path in segments if _SEGMENT_NAME.fullmatch(path.name)), default=None)
+    if newest is None:
+        raise FileNotFoundError
+    return newest
+
+
+def _number(segment: Path) -> int:
+    return int(segment.name.partition("-")[0], 16)
+
+
+def _open(segment: Path) -> BinaryIO:
+    # The member could have replaced the file with a pipe.
+    return open(segment, "rb", opener=lambda path, flags: os.open(path, flags | os.O_NONBLOCK))
+
+
+def _record_bytes(header: bytes | None) -> int:
+    """Return a record's size with its header and padding, or 0 at the end of the log."""
+    if header is None or len(header) < _HEADER_BYTES:
+        return 0
+    size = int.from_bytes(header[:-1], "little")  # the last byte describes the padding
+    if size == 0:
+        return 0
+    return _HEADER_BYTES + size + -size % _HEADER_BYTES
+
+
+def _last_record_offset(file: BinaryIO, start: int) -> int:
+    last = start
+    offset = start
+    while offset < _SEGMENT_BYTES_MAX:
+        file.seek(offset)
+        size = _record_bytes(file.read(_HEADER_BYTES))
+        if size == 0:
+            break
+        last = offset
+        offset += size
+    return last
+
+
+def _checksum(file: BinaryIO, size_bytes: int, checksum: int) -> int | None:
+    """Continue a CRC-32 over the next bytes of a file. Return None if the file ends before them."""
+    remaining = min(size_bytes, _SEGMENT_BYTES_MAX)
+    while remaining:
+        chunk = file.read(min(remaining, _CHUNK_BYTES))
+        if not chunk:
+            return None
+        checksum = zlib.crc32(chunk, checksum)
+        remaining -= len(chunk)
+    return checksum
+
+
+class MemberLog:
+    """Reads a member's log for its node agent, as ``user`` if that is given. Thread-safe."""
+
+    def __init__(self, data_directory: Path, user: int | None = None) -> None:
+        self._directory = data_directory
+        self._checked: tuple[Path, int] | None = None
+        """The newest segment and its modification time at the last check, if the log had one."""
+        self._was_checked = False
+        self._worker: WorkerPool | None = None
+        if user is not None:
+            self._worker = WorkerPool(1, "member-log")
+            self._run(lambda: _access_files_as(user))
+
+    def close(self) -> None:
+        if self._worker:
+            self._worker.shutdown()
+
+    def check(self, mark: LogMark | None) -> bool:
+        """See :func:`includes`."""
+        self._checked = self._run(self._modification)
+        self._was_checked = True
+        return self._run(lambda: includes(self._directory, mark))
+
+    def advance(self, mark: LogMark | None) -> LogMark | None:
+        """See :func:`advance`. The result is also None until the member has opened the checked log.
+
+        After a power cut, a log can end with a torn record and others behind it, all of which etcd removes.
+        """
+        if not self._was_checked or self._run(self._modification) == self._checked:
+            return None
+        try:
+            return self._run(lambda: advance(self._directory, mark))
+        except OSError:  # the check before the member's next start decides
+            return None
+
+    def _modification(self) -> tuple[Path, int] | None:
+        try:
+            segment = _newest_segment(self._directory)
+            return segment, segment.stat().st_mtime_ns
+        except OSError:
+            return None
+
+    def _run(self, function: Callable[[], _T]) -> _T:
+        if self._worker is None:
+            return function()
+        return self._worker.submit(function).result()
+
+
+def _access_files_as(user: int) -> None:
+    """Change the user for file access, in this thread only.
+
+    It must not be the main thread, which would lose its parent-death signal; see prctl(2).
+    """
+    library = ctypes.CDLL(None)
+    library.setfsuid(user)
+    if library.setfsuid(user) != user:  # it returns the previous user, even after a failure
+        _log.warning("cannot read the store member's log, so damage to it can go undetected")
+    library.prctl(_PR_SET_DUMPABLE, 0, 0, 0, 0)  # the change has reset it to the system's default
