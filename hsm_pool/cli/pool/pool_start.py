@@ -40,6 +40,8 @@ _PORT_SECONDS = 5.0
 """How long to wait for another process to release a port."""
 _FAULT_SECONDS = 10.0
 """How long this machine's partition may listen but be unreachable before a background start fails."""
+_MEMBER_SECONDS = 10.0
+"""How long this machine's etcd member may still wait for its peers once the partition is ready."""
 _OWN_DIRECTORY = "use the data directory that was created for this machine"
 _WAIT_LONGER = "to wait longer, set MHSM_START_TIMEOUT to a number of seconds"
 _LOCK_SECONDS = 20.0
@@ -94,6 +96,8 @@ class PoolStart:
         self.joined = self._is_supervised()
         self.awaited: list[str] = []
         """The hosts of a three-machine pool's other machines, if the start waits for one of them."""
+        self.member_waits_for: list[str] = []
+        """The endpoints of the other machines, if this machine's etcd member waits for one of them."""
         self.warnings: tuple[str, ...] = ()
         self.serves = False
         """Whether a partition had a lease when the pool became ready."""
@@ -201,6 +205,7 @@ class PoolStart:
                             self.failed_node = None
                             self.node_failure = ""
                             continue
+                        self._await_member(connection, began + self._timeout_seconds)
                         return states
                 self.on_progress(waits_for)
                 self._check_supervisor()
@@ -216,6 +221,23 @@ class PoolStart:
             raise NotStarted(waits_for, steps if self.attached else f"{steps}\nmhsm down", permanent=False)
         self._await_lock()
         raise self._with_way_back(self._timed_out("; ".join([waits_for, *self._network_problems()])))
+
+    def _await_member(self, connection: Connection, start_deadline: float) -> None:
+        """Warn if the etcd member does not start. The partition can serve through the other two members."""
+        from hsm_pool.cli.pool import waiting_member  # imports the TLS library
+
+        deadline = min(start_deadline, time.monotonic() + _MEMBER_SECONDS)
+        while endpoints := waiting_member.awaited_endpoints(connection):
+            if self.awaited:  # the output already says that the machine waits
+                break
+            if time.monotonic() >= deadline:
+                self.warnings += (waiting_member.describe(endpoints),)
+                break
+            self.on_progress("the etcd member waits for another machine")
+            time.sleep(_POLL_SECONDS)
+            connection = self._connection() or connection
+            self.has_lost_disk = any(entry.store_disk_lost for entry in connection.partitions)
+        self.member_waits_for = endpoints
 
     def _await_lock(self) -> None:
         """Leave a supervisor running only if it has locked the directory, by which ``mhsm down`` finds it."""

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass, replace
 from typing import Any, Final, Literal
 
-from hsm_pool.cli.pool import reachability
+from hsm_pool.cli.pool import reachability, waiting_member
 from hsm_pool.cli.pool.partition_status import PartitionStatus, process_state, serving_indexes
 from hsm_pool.client import calls
 from hsm_pool.client.connection import Connection
@@ -84,7 +84,11 @@ def check(pool: Pool, connection: Connection, rows: list[PartitionStatus]) -> Re
         if response.HasField("health"):
             reports[index] = response.health
     found = assess(connection, rows, reports)
-    return replace(found, problems=[*found.problems, *issuer_problems, *port_problems.result()])
+    problems = [*found.problems, *issuer_problems, *port_problems.result()]
+    if endpoints := waiting_member.awaited_endpoints(connection):
+        index = next(entry.index for entry in connection.partitions if entry.is_here)
+        problems.append(Problem("store_member", index, waiting_member.describe(endpoints)))
+    return replace(found, problems=problems)
 
 
 def assess(connection: Connection, rows: list[PartitionStatus], reports: _Reports) -> Redundancy:

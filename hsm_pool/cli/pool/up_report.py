@@ -63,6 +63,8 @@ def report_started(
     one_of_three = len(here) < len(connection.partitions)
     if one_of_three:
         next_steps = _machine_hints(names[0], start.awaited)
+        if start.member_waits_for and not start.awaited:
+            next_steps = f"do not stop another machine until the failure tolerance is 1\n{next_steps}"
     what = f"partition {here[0].index}" if one_of_three else "the pool"
     gateway, cloud = connection.gateway, cloud_settings.load(directory)
     port = ports.rest_port(directory)  # None unless the partitions share one
@@ -95,6 +97,7 @@ def report_started(
             **({"hsm_url": gateway.hsm_url, "proxy_url": gateway.proxy_url} if gateway else {}),
             **({"payment_endpoint": connection.payment.endpoint} if connection.payment else {}),
             **({"awaited_machines": start.awaited} if one_of_three else {}),
+            **({"store_member_waits_for": start.member_waits_for} if one_of_three else {}),
         },
         as_json=as_json,
         text=[

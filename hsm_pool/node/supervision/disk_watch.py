@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import subprocess
 import threading
+import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
@@ -24,6 +25,8 @@ from mhsm.node.v1 import node_pb2, node_pb2_grpc
 _log = logs.ProblemLogger()
 _ROUND_SECONDS: Final = 1.0
 _CALL_SECONDS: Final = 2.0
+_SILENT_WAIT_SECONDS: Final = 5.0
+"""How long the member may wait before that is logged. Machines rarely start at the same moment."""
 _QUERY_SECONDS: Final = 20.0 * process_environment.timeout_factor()
 _OPTIONS: Final = (
     ("grpc.initial_reconnect_backoff_ms", 200),
@@ -66,6 +69,7 @@ class DiskWatch:
     def __init__(self, settings: NodeSettings, disk: StoreDisk, query: Callable[[], Membership]) -> None:
         self._disk = disk
         self._query = query
+        self._endpoints = settings.peer_node_endpoints
         credentials = inner_channels.credentials(settings.identity)
         peers = (index for index in range(PARTITIONS) if index != settings.index)
         self._channels = {
@@ -94,10 +98,16 @@ class DiskWatch:
         os.close(self.reader)
 
     def _run(self) -> None:
+        log_wait_at: float | None = time.monotonic() + _SILENT_WAIT_SECONDS
         while not self._stopping.is_set():
             before = self._disk.current
             self._round()
             after = self._disk.current
+            if after.may_start or after.is_lost:
+                log_wait_at = time.monotonic() + _SILENT_WAIT_SECONDS
+            elif log_wait_at is not None and time.monotonic() > log_wait_at:
+                _log.warning("the store member waits for the other nodes", endpoint=" ".join(self._endpoints))
+                log_wait_at = None
             if after.state is not before.state:
                 os.eventfd_write(self.reader, 1)
             elif after.compared == before.compared:  # otherwise a peer can now get the current counter

@@ -28,11 +28,11 @@ def start(servers, monkeypatch):
     monkeypatch.setattr(start_readiness, "_DISK_REPORT_SECONDS", 0)
     monkeypatch.setattr(pool_start.PoolStart, "_network_problems", lambda _: [])
 
-    def start(faults, lost_disks=()):
+    def start(faults, state="STARTING", **fields):
         def respond(_, index):
             if index in faults:
                 raise PoolUnreachable("nothing was sent")
-            return GetPartitionStatusResponse(state="PARTITION_STATE_STARTING", lost_disks=lost_disks)
+            return GetPartitionStatusResponse(state=f"PARTITION_STATE_{state}", **fields)
 
         monkeypatch.setattr(Pool, "partition_status", respond)
         monkeypatch.setattr(reachability, "find_fault", lambda _, entry: faults[entry.index])
@@ -77,3 +77,24 @@ def test_a_proxy_is_detected(monkeypatch, host, exceptions, expected):
     monkeypatch.setenv("https_proxy", "http://127.0.0.1:1")
     monkeypatch.setenv("no_grpc_proxy", exceptions)
     assert reachability.is_proxied(f"{host}:7300") is expected
+
+
+@pytest.mark.parametrize(
+    ("member", "waits"),
+    [
+        ({}, True),
+        ({"process_ids": {"partition": 1, "store_member": 2}}, False),
+        ({"failures": {"store_member": 1}}, False),
+        ({"store_disk_lost": True}, False),
+    ],
+)
+def test_a_waiting_member_is_reported_with_the_ports_that_it_needs(start, monkeypatch, member, waits):
+    connection = pool_start.load_connection(None)
+    own, *others = connection.partitions
+    others = [replace(entry, node_endpoint=entry.endpoint) for entry in others]
+    connection = replace(connection, partitions=[replace(own, **member), *others])
+    monkeypatch.setattr(pool_start, "load_connection", lambda _: connection)
+    monkeypatch.setattr(pool_start, "_MEMBER_SECONDS", 0)
+    started = start({}, state="SERVING", fresh=True)
+    assert started.member_waits_for == ["127.0.0.2:1", "127.0.0.3:1"] * waits
+    assert ["127.0.0.3:1 (the connection is refused)" in text for text in started.warnings] == [True] * waits
