@@ -11,7 +11,7 @@ import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 
 import pytest
 
@@ -87,14 +87,30 @@ class LoopbackMachines:
         self.use(*ACTIVATION)
         self.await_states("SERVING")
 
-    def up(self, *indexes):
+    def up(self, *indexes, options=""):
         """Start machines at the same time."""
         self.running.update(indexes)
-        lines = [f"mhsm up --data-dir {self.directory(index)}" for index in indexes]
+        lines = [f"mhsm up {options} --data-dir {self.directory(index)}" for index in indexes]
         with ThreadPoolExecutor() as executor:
             started = list(executor.map(lambda line: self.run(line, (0, UNREACHABLE)), lines))
         assert not [done for done in started if "is not ready after" in done.stderr]
         return started
+
+    def boot(self, *indexes):
+        """Start machines at the same time, without waiting until they are ready."""
+        self.running.update(indexes)
+        lines = [f"mhsm up --start-timeout 1 --data-dir {self.directory(index)}" for index in indexes]
+        with ThreadPoolExecutor() as executor:
+            list(executor.map(lambda line: self.run(line, (0, UNREACHABLE)), lines))
+        until(
+            lambda: all((self.directory(index) / "connection.json").exists() for index in indexes),
+            30,
+            "a start",
+        )
+
+    def node(self, index):
+        """Return what a running machine reports about its own node."""
+        return load_connection(self.directory(index)).partitions[index]
 
     def power_off(self, *indexes):
         for index in indexes:  # the other processes die with the supervisor
@@ -102,6 +118,17 @@ class LoopbackMachines:
             self.running.discard(index)
         endpoints = [each for index in indexes for each in ports.endpoints_in(self.directory(index))]
         until(lambda: not ports.first_taken(endpoints), 30, "the processes have exited")
+
+    @contextmanager
+    def frozen(self, index):
+        """Pause the processes that write a node's files, so that a copy of them is a snapshot."""
+        connection = load_connection(self.directory(index))
+        writers = [*self.node(index).process_ids.values(), connection.fabric_controller["process_id"]]
+        with ExitStack() as stack:
+            for process_id in filter(None, writers):
+                os.kill(process_id, signal.SIGSTOP)
+                stack.callback(os.kill, process_id, signal.SIGCONT)
+            yield
 
     def copy_identity(self, index, target):
         names = (*_IDENTITY, *(f"nodes/{index}/{name}" for name in _NODE_IDENTITY))
@@ -166,7 +193,7 @@ class LoopbackMachines:
     def client(self, partition=None):
         return RetryingPool(load_connection(self.operator), partition=partition)
 
-    def lose_power_while_lagging(self, lagging):
+    def lose_power_while_lagging(self, lagging, before=lambda: None):
         """While one machine is off, create the key "new" and disable "revoked". Then switch all off."""
         with self.client() as client:
             client.create_key("revoked", key_type="EC", curve="P-256")
@@ -174,6 +201,7 @@ class LoopbackMachines:
             self.await_states("SERVING")
             client.create_key("new", key_type="EC", curve="P-256")
             client.update_key("keys/revoked", key_attributes=keys_pb2.KeyAttributes(enabled=False))
+        before()
         self.power_off(*self.running)
 
     @contextmanager

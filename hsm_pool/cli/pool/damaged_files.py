@@ -22,7 +22,8 @@ accept_loss_option = click.option(
     multiple=True,
     metavar="FILE",
     help="Start without a missing or damaged file of the data directory; repeatable. The error that names "
-    "the file says what is lost. This option has no environment variable.",
+    "the file says what is lost. On one machine of three, nodes/N/store lets an outdated disk vote again. "
+    "This option has no environment variable.",
 )
 
 
@@ -54,11 +55,16 @@ def check_before_start(directory: Path, accepted: Sequence[Path]) -> None:
 
 
 def _accept(directory: Path, accepted: Sequence[Path], found: list[damage.Damage]) -> None:
-    from hsm_pool.node.files import losses  # slow to import
+    from hsm_pool.cli.pool import outdated_disk  # both are slow to import
+    from hsm_pool.node.files import losses
 
     by_path = {each.path.resolve(): each for each in found}
     chosen = []
+    outdated_node = None
     for path in accepted:
+        if (index := outdated_disk.find_node(directory, path)) is not None:
+            outdated_node = index
+            continue
         each = by_path.get((directory / path).resolve())
         if each is None:
             fail(f"--accept-loss: {directory / path} is not a missing or damaged file of the pool", "mhsm up")
@@ -68,6 +74,8 @@ def _accept(directory: Path, accepted: Sequence[Path], found: list[damage.Damage
     for each in chosen:
         losses.accept(each.directory, each.name)
         echo(f"continuing without {each.path}, which {each.kind.loss}", err=True)
+    if outdated_node is not None:
+        outdated_disk.accept(directory, outdated_node)
 
 
 def show(directory: Path, found: list[damage.Damage], *, as_warning: bool = False) -> None:

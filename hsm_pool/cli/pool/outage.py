@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from hsm_pool.cli.pool import newest_data
 from hsm_pool.cli.pool.start_failures import RECOVER
 from hsm_pool.common.fault_cause import FaultCause
 from hsm_pool.partition.firmware import canary
@@ -43,6 +44,8 @@ def find(rows: list[PartitionStatus], directory: Path) -> Outage | None:
         return None
     message = "no partition can serve"
     permanent = 2 * sum(row.store_disk_lost for row in rows) > len(rows)
+    if newest_data.disks_to_accept(rows):
+        permanent = False
     if states == {"QUARANTINED"} and all(row.has_bad_data for row in rows):
         message += ": all are quarantined, which neither a restart nor a replacement repairs"
         permanent = True

@@ -183,7 +183,7 @@ def _report_outage(
 
     if start.has_lost_disk:
         why = f"this machine's node is running, but {start_failures.LOST_DISK}"
-        hint = "once the other two machines serve, the status names the commands that rebuild this one"
+        hint = "once the other two machines run, the status names the commands that repair this one"
         _fail_unless_attached(start, Failure(why, f"{hint}\nmhsm status", UNREACHABLE))
         return
     if start.serves or start.awaited or set(states) <= {PARTITION_STATE_LOCKED, PARTITION_STATE_PROVISIONED}:

@@ -52,6 +52,11 @@ def noted_admission(settings: NodeSettings) -> int | None:
     return record.admission if record else None
 
 
+def accept_loss(node: Path, admission: int) -> None:
+    """Let a stopped node's member start with the data that it has, even if its disk is an older copy."""
+    _write(node, disk_rule.accept_loss(admission, _now_ms()))
+
+
 class StoreDisk:
     """Owns the rule's state for one node agent. Thread-safe; close it after use.
 

@@ -15,7 +15,6 @@ from typing import NamedTuple
 
 import pytest
 
-from hsm_pool.client.connection import load_connection
 from hsm_pool.tools import firmware_repository
 from tests.support.loopback_machines import ALL, LoopbackMachines, copy
 from tests.support.running_pool import until
@@ -116,7 +115,7 @@ def test_no_write_is_lost_and_the_printed_remedies_repair_the_pool(after_power_c
 
 
 def runs_member(machines, index):
-    return bool(load_connection(machines.directory(index)).partitions[index].process_ids["store_member"])
+    return bool(machines.node(index).process_ids["store_member"])
 
 
 def await_rejection(machines, lost):
@@ -173,8 +172,8 @@ def test_an_image_that_only_an_absent_machine_can_detect_is_rejected_when_it_ret
 
         machines.power_off(*ALL)
         copy(tmp_path / "image", machines.directory(lost))
-        (machines.directory(lost) / f"nodes/{lost}/store-member.json").unlink()
-        machines.up(lost, newest)
+        machines.up(lost, options=f"--accept-loss nodes/{lost}/store")
+        machines.up(newest)
         machines.await_states("SERVING", [newest])
         machines.use("mhsm key show new", "mhsm backup create --output backup")
 
