@@ -91,7 +91,7 @@ PLANS = {
     "idle": Plan(seconds=60, every_seconds=1, rate=100, seed=9, idle_seconds=15),
     "disks": Plan(
         ("keys", "writes", "cryptography"),
-        ("lost-disk", "flipped-octets", "failing-writes"),
+        ("lost-disk", "flipped-octets", "damaged-log", "failing-writes"),
         seconds=40,
         every_seconds=1,
         rate=100,

@@ -26,7 +26,8 @@ _ERRORS = {
 }
 
 
-def _read(node: Path) -> Record | None:
+def read_record(node: Path) -> Record | None:
+    """Return None if the file is missing or damaged."""
     try:
         record = Record(**json.loads((node / _FILE).read_bytes()))
         version = DiskVersion.parse((record.admission, record.counter))
@@ -48,7 +49,7 @@ def _write(node: Path, record: Record) -> None:
 
 def noted_admission(settings: NodeSettings) -> int | None:
     """Return the last replacement whose member created a log, or None if the record is missing or damaged."""
-    record = _read(Path(settings.data_directory))
+    record = read_record(Path(settings.data_directory))
     return record.admission if record else None
 
 
@@ -68,7 +69,7 @@ class StoreDisk:
         self._lock = threading.RLock()
         member = settings.store_member
         self._member_log = MemberLog(Path(member.data_directory), member_user) if member else None
-        stored = _read(self._node)
+        stored = read_record(self._node)
         has_own_machine = store_member.has_own_machine(settings)
         nodes = (self._node.with_name(str(index)) for index in range(PARTITIONS))
         found = disk_rule.Found(

@@ -21,7 +21,7 @@ _OUTSIDE_DATA_PLANE: Final = frozenset(
     {"VaultPut", "VaultPatch", "VaultDelete", "VaultRecover", "VaultPurge", "PaymentHostCommand"}
 )
 """These count too. The cloud process sends other requests outside the data plane even if no program runs."""
-_AFFECT_LOGS: Final = frozenset({"clock-jump", "lost-disk", "flipped-octets", "power-cut"})
+_AFFECT_LOGS: Final = frozenset({"clock-jump", "lost-disk", "flipped-octets", "damaged-log", "power-cut"})
 """Faults after which records may be missing or have wrong times."""
 _UNLOCKING: Final = frozenset({"InitRecovery", "SubmitShare", "CancelCeremony"})
 """The administrator sends these after a fault that locks the pool."""

@@ -8,7 +8,7 @@ from hsm_pool.tools.chaos.faults.links import LINKS
 from hsm_pool.tools.chaos.faults.power import POWER
 from hsm_pool.tools.chaos.faults.signals import SIGNALS
 
-DISK_LOSSES: Final = ("lost-disk", "flipped-octets", "lost-host")
+DISK_LOSSES: Final = ("lost-disk", "flipped-octets", "damaged-log", "lost-host")
 """The guarantees cover only one of these at a time."""
 OUTAGES: Final = ("power-off-all", "lost-host")
 """No process runs while one of these is active."""

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from hsm_pool.client import real_clock
+from hsm_pool.node.etcd import store_disk
 from hsm_pool.partition.core.cluster.membership import ADMISSION_MS, ADMISSIONS_AT_ONCE
 from hsm_pool.tools.chaos.faults.effects import cannot_write, have_exited
 from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault, not_injected
@@ -130,6 +131,33 @@ def _flip_store(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     )
 
 
+def _damage_log(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
+    """Delete, empty or cut an etcd member's log, and kill the member alone, so that its agent restarts it."""
+    index = rng.choice(replaceable(pool) or PARTITIONS)
+    way = rng.choice(("deleted", "emptied", "cut"))
+    node = Path(pool.connection.partitions[index].data_directory)
+    segments = sorted(node.glob("store/member/wal/*.wal"))
+    if not segments or pool.send_signal(index, "store_member", signal.SIGSTOP) is None:
+        return not_injected(f"store member {index} is not running")
+    record = store_disk.read_record(node)
+    mark = record.log if record else None
+    # The guarantees cover a cut only before the point that the agent has noted.
+    if way == "cut" and mark and segments[-1].name.startswith(f"{mark.segment:016x}"):
+        os.truncate(segments[-1], rng.randrange(mark.size_bytes))
+    elif way == "emptied":
+        os.truncate(segments[-1], 0)
+    else:
+        way = "deleted"
+        for segment in segments:
+            segment.unlink(missing_ok=True)
+    member = pool.send_signal(index, "store_member", signal.SIGKILL)
+    return ActiveFault(
+        f"the log of store member {index} ({way})",
+        repair=lambda: replace_partition(pool, index),
+        was_observed=lambda: have_exited([member]),
+    )
+
+
 def replaceable(pool: PoolUnderTest) -> list[int]:
     """Return the partitions that can be replaced now without exceeding the rate limit on replacements.
 
@@ -225,6 +253,12 @@ DISKS = (
         "flipped-octets",
         "a store member's database is corrupted; an operator replaces it",
         _flip_store,
+        needs_replaceable_partition,
+    ),
+    Fault(
+        "damaged-log",
+        "a store member's log is deleted, emptied or cut; an operator replaces it",
+        _damage_log,
         needs_replaceable_partition,
     ),
     Fault("full-disk", "the machine's disk is full for a while", _full_disk, _needs_own_disk),

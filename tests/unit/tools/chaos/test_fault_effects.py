@@ -81,7 +81,7 @@ def test_a_signal_without_effect_does_not_count(pool, monkeypatch, name, is_sent
     assert not inject(pool, name).had_victims
 
 
-@pytest.mark.parametrize("name", [*SIGNALS, "lost-disk", "flipped-octets", "failing-writes"])
+@pytest.mark.parametrize("name", [*SIGNALS, "lost-disk", "flipped-octets", "damaged-log", "failing-writes"])
 def test_a_process_that_had_already_exited_does_not_count(pool, child, name):
     child.send_signal(signal.SIGKILL)
     child.wait()
