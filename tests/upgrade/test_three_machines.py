@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -111,3 +112,30 @@ def test_a_pool_of_1_4_is_upgraded_one_machine_at_a_time_and_rejects_old_copies(
             machines.follow_remedies()
         with machines.client(0) as client:
             assert len(list(client.list_keys())) == 5
+
+
+def test_nodes_of_1_5_and_upgraded_nodes_accept_each_others_disks(program_of, tmp_path):
+    """Each step of the upgrade is followed by a power cut. At the end, one machine returns to 1.5."""
+    released = program_of(replace(VERSION_1_4, commit="63844c22"))
+    released.commands(*creation(), home=tmp_path)
+    with LoopbackMachines(tmp_path) as machines:
+        machines.running.update(ALL)
+        start(released, tmp_path, "PROVISIONED")
+        released.commands(*(f"{line} {OPERATOR}" for line in ACTIVATION), home=tmp_path)
+
+        def start_machines(indexes, upgraded):
+            machines.running.update(indexes)
+            for index in indexes:
+                program = CURRENT if index in upgraded else released
+                program.commands(f"mhsm up {MACHINES[index]}", home=tmp_path)
+            until(lambda: json.loads(machines.status("--json").stdout)["failure_tolerance"] == 1, 90, "all")
+
+        for index, upgraded in ((0, {0}), (1, {0, 1}), (2, {0, 1, 2}), (0, {1, 2})):
+            machines.run(f"mhsm down {MACHINES[index]}")
+            with machines.client() as client:
+                client.create_key(f"during-{index}", key_type="EC", curve="P-256")
+            start_machines([index], upgraded)
+            machines.power_off(*ALL)
+            start_machines(ALL, upgraded)
+        with machines.client(0) as client:
+            assert len(list(client.list_keys())) == len(ALL)
