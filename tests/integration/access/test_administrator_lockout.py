@@ -80,8 +80,7 @@ def test_g2_a_provisional_token_works_only_while_the_administrator_has_its_role(
         other.delete_role_assignment(assignment.name)
         messages.put(crypto_pb2.StreamOperationsRequest(sign=sign))
         messages.put(None)
-        assert [response.HasField("error") for response in stream] == [True]
-        for call in calls:
+        for call in (partial(next, stream), *calls):
             with pytest.raises(PermissionDenied, match="provisional"):
                 call()
         assert rest_status(exchanged["access_token"]) == 403
