@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -13,7 +12,7 @@ from hsm_pool.client.connection import load_connection
 from hsm_pool.client.pool import Pool
 from tests.support.loopback_machines import ALL, LoopbackMachines, copy, creation
 from tests.support.running_pool import until
-from tests.upgrade.released import CURRENT, VERSION_1_4, WITH_VAULTS, Program, Release
+from tests.upgrade.released import CURRENT, VERSION_1_4, VERSION_1_5, WITH_VAULTS, Program, Release
 from tests.upgrade.rest_content import Application
 from tests.upgrade.stored_pool import ACTIVATION
 
@@ -116,7 +115,7 @@ def test_a_pool_of_1_4_is_upgraded_one_machine_at_a_time_and_rejects_old_copies(
 
 def test_nodes_of_1_5_and_upgraded_nodes_accept_each_others_disks(program_of, tmp_path):
     """Each step of the upgrade is followed by a power cut. At the end, one machine returns to 1.5."""
-    released = program_of(replace(VERSION_1_4, commit="63844c22"))
+    released = program_of(VERSION_1_5)
     released.commands(*creation(), home=tmp_path)
     with LoopbackMachines(tmp_path) as machines:
         machines.running.update(ALL)
