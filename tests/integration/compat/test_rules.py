@@ -272,6 +272,20 @@ def test_the_summary_of_a_run_retries_once_and_then_reports_a_missing_partition(
     assert run_report.summarize_findings(azure.pool.connection, 0) == expected
 
 
+@pytest.mark.parametrize("paused", [[0], [1], [0, 1]])
+def test_the_summary_of_a_run_does_not_ask_a_paused_partition(
+    azure: Azure, monkeypatch: pytest.MonkeyPatch, paused: list[int]
+) -> None:
+    for partition in range(3):
+        azure.secrets(partition, api_version="2099-01-01").set_secret("db-password", VALUE)
+    monkeypatch.setattr(run_report, "_paused_partitions", lambda _: paused)
+    monkeypatch.setattr(run_report, "_FINDINGS_TIMEOUT_SECONDS", 60.0)
+    report = run_report._fetch_findings(azure.pool.connection, 0, "")
+    assert report["missing_partitions"] == paused
+    assert [finding["count"] for finding in report["findings"]] == [3 - len(paused)]
+    assert RestClient(azure.pool).call("GET", "/_mhsm/compat/findings?skip=3", version="").status == 400
+
+
 def test_findings_need_a_role(azure: Azure) -> None:
     with azure.pool.client() as application:
         for call in (application.compat_findings, application.clear_compat_findings):
