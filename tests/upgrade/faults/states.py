@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import signal
+import socket
 import time
 import uuid
 from collections.abc import Callable, Iterator
@@ -11,6 +12,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from urllib.parse import urlsplit
 
 from tests.cli import outage_table
 from tests.cli.outage_table import Step
@@ -23,6 +25,7 @@ _CREATE = "mhsm key create --type EC --curve P-256"
 _KEYS = (f"{_CREATE} signer", f"{_CREATE} dated --expires 2099-01-01T00:00:00Z")
 _OFFICERS = "mhsm officers make --output-dir officers"
 _OPTIONS = "--testing --payment"
+_PROBES = 20
 _PAUSE_SECONDS = 2
 """Longer than the clocks may differ."""
 
@@ -92,6 +95,15 @@ class Site:
         self.pause(*indexes, part="node_agent")  # so that it restarts nothing
         for index in indexes:
             self.signal(index, "partition", signal.SIGKILL)
+
+    def probe_shared_port(self) -> None:
+        """Queue connections at each partition, so that the supervisor closes the sockets of silent ones.
+
+        Otherwise chance would decide whether a POST is reset, which Azure's SDK does not retry.
+        """
+        url = urlsplit(self.pool.connection.rest.url)
+        for _ in range(_PROBES):
+            self._stack.enter_context(socket.create_connection((url.hostname, url.port)))
 
     def await_writes(self) -> None:
         """Wait until etcd has a leader, and the leases of the partitions that are down have expired."""
@@ -193,4 +205,5 @@ def site_in(state: State, program: Program, home: Path) -> Iterator[Site]:
         state.enter(site)
         if state.serves:
             site.await_writes()
+            site.probe_shared_port()
         yield site
