@@ -33,6 +33,7 @@ OF_OTHERS = {
     "--rest",
     "--slowest",
     "--rounds",
+    "--states",
     "--quick",
     "--full",
     "--soak",
