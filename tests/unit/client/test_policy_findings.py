@@ -27,7 +27,7 @@ def touch(file):
 
 @pytest.fixture
 def connection(tmp_path):
-    return Mock(data_directory=str(tmp_path), rest=Mock(url="https://localhost"))
+    return Mock(data_directory=str(tmp_path), partitions=(), rest=Mock(url="https://localhost"))
 
 
 @pytest.fixture
