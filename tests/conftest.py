@@ -43,6 +43,7 @@ _OWN_VARIABLES = ("MHSM_HISTORY", "MHSM_TEST_FAILURES")
 pytest_plugins = (
     "tests.chaos.totals",
     "tests.selection",
+    "tests.support.basic_packages",
     "tests.support.crashes",
     "tests.support.pool_slots",
     "tests.support.progress",

@@ -14,7 +14,6 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 from azure.core.credentials import AccessToken, AccessTokenInfo
-from azure.identity import ChainedTokenCredential, CredentialUnavailableError
 
 from hsm_pool.client import token_cache
 from hsm_pool.client.aio import AsyncPool
@@ -171,7 +170,10 @@ def test_a_rejected_token_stays_in_use_while_the_credential_fails(clock):
         cache.record_rejection()
 
 
+@pytest.mark.needs("test")
 def test_a_chain_of_credentials_keeps_its_principal_after_a_rejection(clock):
+    from azure.identity import ChainedTokenCredential, CredentialUnavailableError
+
     def as_azure_cli(_, options):
         if options.get("claims"):
             raise CredentialUnavailableError("claims challenges are not supported")
