@@ -74,6 +74,18 @@ def test_failing_key_fails_if_the_healthy_key_is_slower_or_fails(
     assert failing_key.main() == exit_code
 
 
+@pytest.mark.parametrize(("paused_seconds", "exit_code"), [([1.0, 2.0, 0.9], 0), ([1.0, 2.1, 0.9], 1)])
+def test_paused_run_fails_if_any_partition_doubles_the_duration(monkeypatch, paused_seconds, exit_code):
+    from benchmarks import paused_run
+
+    for name in ("BenchmarkPool", "temporary_data_directory"):
+        monkeypatch.setattr(paused_run, name, MagicMock())
+    monkeypatch.setattr(paused_run, "_time_run", lambda _: 1.0)
+    monkeypatch.setattr(paused_run, "_time_paused_run", lambda _, partition: paused_seconds[partition])
+    monkeypatch.setattr(sys, "argv", ["paused-run"])
+    assert paused_run.main() == exit_code
+
+
 @pytest.mark.parametrize(
     ("before", "now", "is_slower"),
     [(1.0, 1.9, False), (1.0, 2.1, True), (0.05, 0.2, False), (9.0, 1.0, False)],
