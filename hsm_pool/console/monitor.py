@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from fabric_controller import journal
 from hsm_pool.cli.pool import redundancy
-from hsm_pool.cli.pool.partition_status import PartitionStatus, process_state, read_regions, read_status_rows
+from hsm_pool.status.partitions import PartitionStatus, process_state, read_regions, read_status_rows
 from hsm_pool.client.connection import Connection, PartitionConnection
 from hsm_pool.client.region_pair import Status
 from hsm_pool.common import metrics_address

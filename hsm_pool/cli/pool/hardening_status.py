@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from hsm_pool.cli.pool.partition_status import PartitionStatus
+from hsm_pool.status.partitions import PartitionStatus
 from hsm_pool.client.connection import Connection
 from hsm_pool.common.regular_files import read_own_file
 from hsm_pool.node.supervision import process_facts

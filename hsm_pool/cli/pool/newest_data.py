@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from hsm_pool.cli.pool.partition_status import PartitionStatus
+    from hsm_pool.status.partitions import PartitionStatus
 
 _MAJORITY: Final = 2
 _KEEP_COPIES: Final = "fewer than two disks are up to date; keep a copy of each machine's data directory"

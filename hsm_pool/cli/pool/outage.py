@@ -7,12 +7,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from hsm_pool.cli.pool import newest_data
-from hsm_pool.cli.pool.start_failures import RECOVER
+from hsm_pool.status.process_failures import RECOVER
 from hsm_pool.common.fault_cause import FaultCause
 from hsm_pool.partition.firmware import canary
 
 if TYPE_CHECKING:
-    from hsm_pool.cli.pool.partition_status import PartitionStatus
+    from hsm_pool.status.partitions import PartitionStatus
 
 REASON: Final = "NO_PARTITION_CAN_SERVE"
 """The ``error.reason`` of ``mhsm up --json``."""

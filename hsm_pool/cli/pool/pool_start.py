@@ -350,7 +350,7 @@ class PoolStart:
             self.on_progress(f"waiting for port {taken.endpoint}")
             time.sleep(_POLL_SECONDS)
         if any(listened_on(endpoint) != endpoint for endpoint in endpoints):  # any machine can bind a name
-            from hsm_pool.cli.pool.reachability import find_running_copy
+            from hsm_pool.status.reachability import find_running_copy
 
             if (copy := find_running_copy(self._directory)) and not self._is_supervised():
                 raise NotStarted(f"this partition already runs on another machine, at {copy}", _OWN_DIRECTORY)

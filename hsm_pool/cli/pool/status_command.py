@@ -37,7 +37,7 @@ from hsm_pool.cli.pool import (
     start_failures,
     strict_options,
 )
-from hsm_pool.cli.pool.partition_status import (
+from hsm_pool.status.partitions import (
     PartitionStatus,
     read_regions,
     read_status_rows,

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from starlette.responses import Response
 
-from hsm_pool.cli.pool.partition_status import (
+from hsm_pool.status.partitions import (
     PartitionStatus,
     has_lost_all_leases,
     read_status_rows,

@@ -9,7 +9,7 @@ from typing import Final
 
 from starlette.responses import Response
 
-from hsm_pool.cli.pool.diagnosis import repair_commands
+from hsm_pool.status.diagnosis import repair_commands
 from hsm_pool.console import processes, timeline
 from hsm_pool.console.forms import Action, Done, Field, Form, Values
 from hsm_pool.console.visit import Page, Visit, valid_number

@@ -13,7 +13,7 @@ from contextlib import suppress
 import pytest
 from shamir_mnemonic.wordlist import WORDLIST
 
-from hsm_pool.cli.pool.status_cause import cause_of
+from hsm_pool.status.causes import cause_of
 from hsm_pool.client import calls
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import AvailabilityError, KeyNotUsable, MHSMError, ShareRefused

@@ -15,7 +15,7 @@ from pathlib import Path
 import grpc
 import pytest
 
-from hsm_pool.cli.pool.diagnosis import _STORE_FULL
+from hsm_pool.status.diagnosis import _STORE_FULL
 from hsm_pool.cli.pool.pool_start import PoolStart
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError, StoreFull

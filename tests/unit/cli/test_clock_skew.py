@@ -2,7 +2,7 @@
 
 import pytest
 
-from hsm_pool.cli.pool.clock_skew import Reading, skew_seconds
+from hsm_pool.status.clock_skew import Reading, skew_seconds
 
 
 @pytest.mark.parametrize(

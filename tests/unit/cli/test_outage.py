@@ -10,9 +10,9 @@ import pytest
 from click.testing import CliRunner
 
 from hsm_pool.cli.pool import outage, status_command
-from hsm_pool.cli.pool.partition_status import PartitionStatus
+from hsm_pool.status.partitions import PartitionStatus
 from hsm_pool.cli.pool.start_readiness import Readiness
-from hsm_pool.cli.pool.status_cause import cause_of
+from hsm_pool.status.causes import cause_of
 from hsm_pool.client import calls
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.fault_cause import FaultCause

@@ -10,7 +10,7 @@ import pytest
 
 from hsm_pool.cli.common.exit_codes import Failure
 from hsm_pool.cli.pool import damaged_files, diagnosis, outage
-from hsm_pool.cli.pool.partition_status import PartitionStatus
+from hsm_pool.status.partitions import PartitionStatus
 from tests.support import member_logs
 from tests.support.loopback_machines import LoopbackMachines
 

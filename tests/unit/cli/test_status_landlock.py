@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from hsm_pool.cli.pool.hardening_status import why_no_landlock
-from hsm_pool.cli.pool.partition_status import PartitionStatus
+from hsm_pool.status.partitions import PartitionStatus
 from hsm_pool.partition.sandbox import landlock
 
 

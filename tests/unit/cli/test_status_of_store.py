@@ -6,8 +6,8 @@ import os
 import signal
 import subprocess
 
-from hsm_pool.cli.pool.diagnosis import next_steps, outage_lines, partition_lines
-from hsm_pool.cli.pool.partition_status import PartitionStatus
+from hsm_pool.status.diagnosis import next_steps, outage_lines, partition_lines
+from hsm_pool.status.partitions import PartitionStatus
 from hsm_pool.cli.pool.status_command import store_lines
 
 

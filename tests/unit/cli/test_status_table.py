@@ -10,8 +10,8 @@ import pytest
 from rich.console import Console
 
 from hsm_pool.cli.common.runner import failure_of
-from hsm_pool.cli.pool.diagnosis import annotate_activation, crash_loop_lines, next_steps, repair_commands
-from hsm_pool.cli.pool.partition_status import PartitionStatus, read_status_rows
+from hsm_pool.status.diagnosis import annotate_activation, crash_loop_lines, next_steps, repair_commands
+from hsm_pool.status.partitions import PartitionStatus, read_status_rows
 from hsm_pool.cli.pool.status_command import COLUMNS, table
 from hsm_pool.client.errors import PoolUnreachable
 from hsm_pool.errors import Cause, NotActivated

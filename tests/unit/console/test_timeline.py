@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from hsm_pool.cli.pool.partition_status import PartitionStatus
+from hsm_pool.status.partitions import PartitionStatus
 from hsm_pool.console.monitor import Event, Node, Sample, Traffic, changes
 from hsm_pool.console.timeline import Span, draw
 

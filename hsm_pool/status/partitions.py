@@ -15,7 +15,7 @@ from hsm_pool.cli.pool import (
     clock_skew,
     reachability,
 )
-from hsm_pool.cli.pool.status_cause import cause_of
+from hsm_pool.status.causes import cause_of
 from hsm_pool.client import region_pair
 from hsm_pool.client.connection import (
     Connection,

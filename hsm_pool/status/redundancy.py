@@ -9,7 +9,7 @@ from dataclasses import asdict, dataclass, replace
 from typing import Any, Final, Literal
 
 from hsm_pool.cli.pool import reachability, waiting_member
-from hsm_pool.cli.pool.partition_status import PartitionStatus, process_state, serving_indexes
+from hsm_pool.status.partitions import PartitionStatus, process_state, serving_indexes
 from hsm_pool.client import calls
 from hsm_pool.client.connection import Connection
 from hsm_pool.client.pool import Pool

@@ -10,7 +10,7 @@ from hsm_pool.cli.common.exit_codes import LOCKED, UNREACHABLE
 from hsm_pool.cli.common.failures import DOWNLOAD, POLL
 from hsm_pool.cli.common.output import format_count
 from hsm_pool.cli.pool import newest_data, outage, start_failures
-from hsm_pool.cli.pool.partition_status import (
+from hsm_pool.status.partitions import (
     PartitionStatus,
     has_lost_all_leases,
     process_state,
