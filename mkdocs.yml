@@ -115,6 +115,7 @@ nav:
           - guides/operating/upgrading.md
           - guides/operating/machines.md
           - guides/operating/trouble.md
+          - guides/operating/errors.md
       - Other protocols:
           - guides/protocols/grpc.md
           - guides/protocols/pkcs11.md

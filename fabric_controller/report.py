@@ -234,7 +234,8 @@ def recovery_hints(snapshot: PoolSnapshot, work: Work, besides: int | None) -> I
                 yield "mhsm status"
         elif view.state_name == State.LOCKED and others_suffice:
             yield f"partition {view.index} cannot get the pool's keys from the others; see {log}"
-            yield f"mhsm-fabric replace {view.index}"
+            yield "the pool's status says whether a replacement helps"
+            yield "mhsm status"
         elif not view.responding:
             logs = f"{log} and node-agent-{view.index}.log beside it"
             yield f"partition {view.index} does not respond: check the network, and see {logs}"

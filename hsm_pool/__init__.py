@@ -6,6 +6,7 @@ cli/        The mhsm command.
 testing/    pytest fixtures for programs that use a Managed HSM.
 tools/      The demo, rehearsal, ceremony runner, chaos tests, sweeps and firmware publishing.
 seed/       Reads seed files and applies them as a client.
+status/     Diagnoses a running pool, and finds the steps that repair it.
 node/       Provisioning, the supervisor and the node agent. Never sees the pool's keys or shares.
 identity/   The development token issuer and attestation authority, and backup transfer to storage.
 cloud/      A local stand-in for Azure: a proxy for its host names, sign-in and Resource Manager.

@@ -128,7 +128,7 @@ class Cause(Enum):
     )
     STORE_CORRUPT = (
         "the store is corrupt: its members hold different data, and none accepts writes until it is repaired "
-        '(see "A corrupt store" in mhsm help trouble)'
+        "(see STORE_CORRUPT in mhsm help trouble)"
     )
 
 

@@ -29,7 +29,7 @@ def write_atomically(path: Path, content: bytes, mode: int = 0o600) -> None:
     descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | getattr(os, "O_BINARY", 0), mode)
     try:
         try:
-            _write_and_sync(descriptor, content)
+            _write_and_sync(descriptor, content, path)
         finally:
             os.close(descriptor)
         temporary.replace(path)
@@ -58,7 +58,7 @@ def write_new_file(path: Path, content: bytes, mode: int = 0o600) -> None:
     directory = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         with _temporary_file(path, directory, mode) as (descriptor, source):
-            _write_and_sync(descriptor, content)
+            _write_and_sync(descriptor, content, path)
             _link(source, path, directory)
         os.fsync(directory)
     finally:
@@ -101,7 +101,8 @@ def fsync_path(path: Path) -> None:
         flags = os.O_RDWR
     descriptor = os.open(path, flags)
     try:
-        os.fsync(descriptor)
+        with _naming(path):
+            os.fsync(descriptor)
     finally:
         os.close(descriptor)
 
@@ -115,11 +116,22 @@ def remove_temporary_files(directory: Path) -> None:
         path.unlink(missing_ok=True)
 
 
-def _write_and_sync(descriptor: int, content: bytes) -> None:
+def _write_and_sync(descriptor: int, content: bytes, path: Path) -> None:
     remaining = memoryview(content)
-    while remaining:
-        remaining = remaining[os.write(descriptor, remaining) :]
-    os.fsync(descriptor)
+    with _naming(path):
+        while remaining:
+            remaining = remaining[os.write(descriptor, remaining) :]
+        os.fsync(descriptor)
+
+
+@contextmanager
+def _naming(path: Path) -> Iterator[None]:
+    """Add the path to an error of a call on a descriptor, such as that of a full disk."""
+    try:
+        yield
+    except OSError as error:
+        error.filename = str(path)
+        raise
 
 
 def _write_on_windows(path: Path, content: bytes) -> None:
@@ -130,7 +142,7 @@ def _write_on_windows(path: Path, content: bytes) -> None:
     hidden = path.with_name(_hidden_name(path))
     try:
         with hidden.open("xb") as file:
-            _write_and_sync(file.fileno(), content)
+            _write_and_sync(file.fileno(), content, path)
         os.link(hidden, path)
     finally:
         hidden.unlink(missing_ok=True)

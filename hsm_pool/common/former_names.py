@@ -126,7 +126,7 @@ _MOVED: Final = {
     ),
     ("cli", "cli.access"): ("client_commands role_commands token_commands"),
     ("cli", "cli.audit"): ("audit_commands audit_files audit_proof_commands"),
-    ("cli", "cli.backup"): ("backup_commands restore_progress"),
+    ("cli", "cli.backup"): "backup_commands",
     ("cli", "cli.tools"): (
         "chaos_command demo_commands firmware_commands help_command openapi_command pkcs11_commands "
         "proto_commands"
@@ -140,6 +140,7 @@ _RENAMED: Final = {
     "cli.keys.key_options": "cli.common.attribute_options",
     "cli.process_facts": "node.supervision.process_facts",
     "cli.questions": "cli.common.prompts",
+    "cli.restore_progress": "status.restores",
     "cli.running": "cli.common.runner",
     "cli.up_cloud": "cli.pool.pool_settings",
     "client.course": "client.hedged_call",

@@ -17,8 +17,6 @@ from pathlib import Path
 from typing import Any, Final
 
 from fabric_controller import journal
-from hsm_pool.cli.pool import redundancy
-from hsm_pool.status.partitions import PartitionStatus, process_state, read_regions, read_status_rows
 from hsm_pool.client.connection import Connection, PartitionConnection
 from hsm_pool.client.region_pair import Status
 from hsm_pool.common import metrics_address
@@ -27,6 +25,11 @@ from hsm_pool.common.regular_files import read_own_file
 from hsm_pool.common.threads import try_start
 from hsm_pool.console.clients import ADMINISTRATOR, Clients
 from hsm_pool.console.problems import EXPECTED, Problem, problem_of
+from hsm_pool.status import inspection, redundancy
+from hsm_pool.status.findings import Finding
+from hsm_pool.status.observations import Files
+from hsm_pool.status.partitions import process_state
+from hsm_pool.status.rows import PartitionStatus
 
 HISTORY_SECONDS: Final = 120
 _SAMPLE_SECONDS: Final = 1
@@ -39,6 +42,7 @@ _METRICS_SECONDS: Final = 5.5
 It is longer than the sampling interval, because a read costs a partition several times as much as a status
 request.
 """
+_FILES_SECONDS: Final = 15.0
 _IDLE_SECONDS: Final = 30.0
 """How long sampling continues after the last page view."""
 _CALL_SECONDS: Final = 1.5
@@ -98,6 +102,7 @@ class Sample:
     problem: Problem | None = None
     replication: Status = field(default_factory=Status)
     health: redundancy.Redundancy = field(default_factory=redundancy.Redundancy)
+    findings: tuple[Finding, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -162,11 +167,13 @@ class Monitor:
             self._steady_from = time.monotonic() + _STEADY_AFTER_SECONDS
 
     def _run(self) -> None:
-        meter, previous = _Meter(), None
+        meter = _Meter()
+        files = _RecentFiles()
+        previous = None
         try:
             while time.monotonic() < self._wanted_until:
                 began = time.monotonic()
-                sample = self._sample(meter)
+                sample = self._sample(meter, files)
                 with self._changed:
                     self._add_events(changes(previous, sample) if previous else [])
                     self._samples.append(sample)
@@ -181,27 +188,27 @@ class Monitor:
             with self._changed:
                 self._thread, self._is_current = None, False
 
-    def _sample(self, meter: _Meter) -> Sample:
+    def _sample(self, meter: _Meter, files: _RecentFiles) -> Sample:
         try:
             connection = self._clients.connection()
             pool = self._clients.pool(ADMINISTRATOR, _CALL_SECONDS)
-            rows = read_status_rows(pool, connection)
-            health = redundancy.check(pool, connection, rows)
-            replication = read_regions(connection)
+            report = inspection.inspect(pool, connection, files.read(connection))
         except EXPECTED as error:
             return Sample(time.time(), problem=problem_of(error))
         controller, reported = _controller(connection)
+        observed = report.observed
         nodes = tuple(
-            _node(entry, row, health, reported.get(entry.index, {}))
-            for entry, row in zip(connection.partitions, rows, strict=True)
+            _node(entry, row, observed.health, reported.get(entry.index, {}))
+            for entry, row in zip(connection.partitions, observed.rows, strict=True)
         )
         return Sample(
             time.time(),
             nodes,
             controller,
             meter.read(connection, nodes),
-            replication=replication,
-            health=health,
+            replication=observed.regions,
+            health=observed.health,
+            findings=tuple(report.findings),
         )
 
 
@@ -288,6 +295,20 @@ def _commands(directory: Path) -> tuple[Mapping[str, Any], ...]:
         }
         for entry in sent[:_COMMANDS_SHOWN]
     )
+
+
+class _RecentFiles:
+    """Limits how often the data directory is checked, because that reads every key and certificate."""
+
+    def __init__(self) -> None:
+        self._files: Files | None = None
+        self._read_at = 0.0
+
+    def read(self, connection: Connection) -> Files:
+        if self._files is None or time.monotonic() - self._read_at > _FILES_SECONDS:
+            self._files = inspection.read_files(connection)
+            self._read_at = time.monotonic()
+        return self._files
 
 
 class _Meter:

@@ -23,16 +23,21 @@ from hsm_pool.common import metrics_address
 _TIMEOUT_SECONDS: Final = 3.0
 _METRICS_BYTES_MAX: Final = 16 * 1024 * 1024
 _STATE: Final = "mhsm_partition_state"
+_DISPUTED: Final = "mhsm_clock_disputed"
 _AVAILABLE: Final = ("mhsm_lease_remaining_seconds", "mhsm_standby")
 
 
 def problem_in(metrics: str) -> str:
     """Given a partition's Prometheus metrics, return the reason why it is not ready, or "" if it is ready."""
-    lines = "\n".join(line for line in metrics.splitlines() if line.startswith((_STATE, *_AVAILABLE)))
+    lines = "\n".join(
+        line for line in metrics.splitlines() if line.startswith((_STATE, _DISPUTED, *_AVAILABLE))
+    )
     samples = [sample for family in text_string_to_metric_families(lines) for sample in family.samples]
     states = [sample.labels.get("state") for sample in samples if sample.name == _STATE and sample.value]
     if states != ["serving"]:
         return f"is {states[0]}" if states else "reports no state"
+    if any(sample.name == _DISPUTED and sample.value for sample in samples):
+        return "has a clock that the other partitions contradict"
     available = any(sample.name in _AVAILABLE and sample.value > 0 for sample in samples)
     return "" if available else "has no lease"
 

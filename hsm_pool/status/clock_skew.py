@@ -19,7 +19,7 @@ class Reading(NamedTuple):
 
 
 def skew_seconds(readings: Mapping[int, Reading], index: int) -> float | None:
-    """Return how far a partition's clock is ahead of the nearest other one, or 0 if that is tolerated.
+    """Return how far a partition's clock is ahead of the median, or 0 if that is tolerated.
 
     Return None if there are no two clocks to compare.
     """
@@ -28,5 +28,7 @@ def skew_seconds(readings: Mapping[int, Reading], index: int) -> float | None:
     own = readings[index]
     others = [reading for other, reading in readings.items() if other != index]
     gaps = [max(0.0, own.low - other.high) + min(0.0, own.high - other.low) for other in others]
+    if min(gaps) < 0 < max(gaps):  # the partitions follow the median
+        return 0.0
     nearest = min(gaps, key=abs)
     return round(nearest, 1) if abs(nearest) > limits.CLOCK_SKEW_SECONDS_MAX else 0.0

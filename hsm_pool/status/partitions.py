@@ -1,4 +1,4 @@
-"""Collects the partitions' statuses for ``mhsm status``, ``mhsm up`` and the console."""
+"""Collects the partitions' statuses."""
 
 from __future__ import annotations
 
@@ -6,17 +6,11 @@ import sys
 import time
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Literal, NamedTuple, cast
 
-from hsm_pool.cli.pool import (
-    clock_skew,
-    reachability,
-)
-from hsm_pool.status.causes import cause_of
-from hsm_pool.client import region_pair
 from hsm_pool.client.connection import (
     Connection,
     PartitionConnection,
@@ -26,84 +20,13 @@ from hsm_pool.client.pool import Pool
 from hsm_pool.client.region_files import condition
 from hsm_pool.common.fault_cause import FaultCause
 from hsm_pool.errors import MHSMError
+from hsm_pool.status import clock_skew, reachability
+from hsm_pool.status.causes import cause_of
+from hsm_pool.status.rows import PROXIED, PartitionStatus, State
 from mhsm.enclave.v1 import enclave_pb2
 from mhsm.pool.v1 import pool_pb2
 
-State = Literal[
-    "STARTING",
-    "PROVISIONED",
-    "HEALING",
-    "LOCKED",
-    "SERVING",
-    "DRAINED",
-    "QUARANTINED",
-    "UNREACHABLE",
-    "STOPPED",
-]
 _SILENT = "it does not respond"
-
-
-@dataclass(slots=True)
-class PartitionStatus:
-    """One row of ``mhsm status``. The fields are those of its JSON, which docs/reference/status.md describes.
-
-    If the partition does not respond, the fields that it would report are None.
-    """
-
-    index: int
-    process_ids: dict[str, int | None] = field(default_factory=dict)
-    failures: dict[str, int] = field(default_factory=dict)
-    store_disk_lost: bool = False
-    node_agent_hardening: list[str] | None = None
-    state: State = "UNREACHABLE"
-    reason: str = ""
-    cause: str = ""
-    fresh: bool = False
-    lease_remaining_ms: int | None = None
-    applied_sequence: int | None = None
-    saved_sequence: int | None = None
-    head: str | None = None
-    incarnation: int | None = None
-    sealing: str | None = None
-    secret_memory: str | None = None
-    store_version: str | None = None
-    key_count: int | None = None
-    unreadable_versions: int | None = None
-    recovery_path: str | None = None
-    required: int | None = None
-    accepted_shares: int | None = None
-    audit_records: int | None = None
-    audit_cosignatures: int | None = None
-    audit_lost_records: int | None = None
-    audit_failure: str | None = None
-    store_full: bool | None = None
-    strict_rules: list[str] | None = None
-    testing: bool | None = None
-    clock_offset_seconds: int | None = None
-    active_faults: int | None = None
-    hardening: list[str] | None = None
-    ceremony_child_hardening: list[str] | None = None
-    half_replaced: bool = False
-    ahead_of_store: bool = False
-    clock_skew_seconds: float | None = None
-
-    @property
-    def is_here(self) -> bool:
-        return self.node_agent_hardening is not None
-
-    @property
-    def responds(self) -> bool:
-        return self.state not in {"UNREACHABLE", "STOPPED"}
-
-    @property
-    def can_serve(self) -> bool:
-        return self.state == "SERVING" and self.fresh
-
-    @property
-    def has_bad_data(self) -> bool:
-        """Whether it is quarantined for a reason that other firmware cannot remove."""
-        firmware_causes = {FaultCause.FAULTY_FIRMWARE, FaultCause.UNREADABLE_RECORD}
-        return self.state == "QUARANTINED" and self.cause not in firmware_causes
 
 
 class _Result(NamedTuple):
@@ -158,7 +81,7 @@ def _explain_silence(
     if entry.is_here and (process_id is None or process_state(process_id) == "paused"):
         return replace(row, reason=_SILENT)
     if reachability.is_proxied(entry.endpoint):
-        return replace(row, reason=reachability.PROXIED)
+        return replace(row, reason=reachability.PROXIED, cause=PROXIED)
     if fault := reachability.find_fault(connection, entry):
         return replace(row, reason=f"{_SILENT} at {reachability.describe(entry, fault)}", cause=fault.name)
     return replace(row, reason=_SILENT)
@@ -188,7 +111,11 @@ def _with_response(row: PartitionStatus, response: pool_pb2.GetPartitionStatusRe
         audit_cosignatures=response.audit_cosignatures,
         audit_lost_records=response.audit_lost_records,
         audit_failure=response.audit_failure,
+        audit_unwritable=response.audit_unwritable,
         store_full=response.store_full,
+        store_alarm=response.store_alarm,
+        clock_unconfirmed=response.clock_unconfirmed,
+        clock_disputed=response.clock_disputed,
         strict_rules=list(response.strict_rules),
         testing=response.testing,
         clock_offset_seconds=response.clock_offset_seconds,
@@ -211,28 +138,3 @@ def process_state(process_id: int | None) -> Literal["running", "paused", "down"
     if processes.state_of(process_id) == "T":
         return "paused"
     return "running" if processes.is_running(process_id) else "down"
-
-
-def serving_indexes(rows: list[PartitionStatus]) -> list[int]:
-    """Return the indexes of the partitions that are serving and have a lease."""
-    return [row.index for row in rows if row.can_serve]
-
-
-def has_lost_all_leases(rows: list[PartitionStatus]) -> bool:
-    """Return whether there are serving partitions, but none of them has a lease."""
-    return any(row.state == "SERVING" for row in rows) and not serving_indexes(rows)
-
-
-def ready_for_queries(rows: list[PartitionStatus]) -> list[int]:
-    """Return the indexes of the partitions that respond, except serving ones without a lease.
-
-    Those cannot check the caller's role, so the client would retry each query for several seconds.
-    """
-    others = [row.index for row in rows if row.responds and row.state != "SERVING"]
-    return sorted(serving_indexes(rows) + others)
-
-
-def read_regions(connection: Connection) -> region_pair.Status:
-    if region_pair.is_region(connection.data_directory):
-        return region_pair.RegionPair(connection.data_directory).status()
-    return region_pair.Status()

@@ -1,22 +1,17 @@
-"""Explains why a pool does not start, using the failing process's log."""
+"""Explains why a process keeps exiting, using its log."""
 
 from __future__ import annotations
 
 import json
 import os
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from hsm_pool.client.connection import Connection
 from hsm_pool.common.regular_files import open_own_file
 from hsm_pool.node.files import damage
 
-if TYPE_CHECKING:
-    from hsm_pool.node.provisioning.ports import TakenPort
-
-RECOVER = "recover it in a new pool, from a backup\nmhsm help recovery"
-"""The hint for a pool that is permanently lost."""
-LOST_DISK = "the disk of its store member is lost or outdated"
+FAILURES_SHOWN = 2
+"""How often in a row a process must exit before the status reports it. One exit may be a deliberate kill."""
 _FAILURES_MIN = 5
 """How often in a row a process must exit soon after its start before the pool's start counts as failed.
 
@@ -30,8 +25,6 @@ _START_FAILED = "cannot start process"
 """The warning in the parent's log for a process that never ran, and so logged nothing itself."""
 _DETAILS = ("endpoint", "error", "reason", "cause", "kind", "file")
 """Log fields that add detail to an error."""
-_ACCESS_ERRORS = ("Permission denied", "shared librar", "ImportError", "ModuleNotFoundError", "does not run")
-"""Parts of the errors with which a process fails if its sandbox hides a file."""
 PROCESSES = {
     "store_member": ("store member", "store"),
     "partition": ("process", "partition"),
@@ -42,38 +35,6 @@ _CLOUD_PROCESSES = {
     "cloud_process": ("cloud process", "token-issuer/token-issuer.log"),
     "gateway": ("gateway", "gateway/gateway.log"),
 }
-
-
-def explain_port_in_use(port: TakenPort, *, is_rest_port: bool = False) -> tuple[str, str]:
-    if is_rest_port:
-        owner = f"process {port.process_id} ({port.command})" if port.process_id else "another process"
-        if port.data_directory:
-            owner = f"the pool in {port.data_directory}"
-        return (
-            f"the pool's REST port {port.endpoint} is taken by {owner}",
-            "free the port and run mhsm up again, or change the pool's URL: mhsm up --rest-port PORT",
-        )
-    if port.data_directory:
-        text = f"port {port.endpoint} is taken by the pool in {port.data_directory}"
-        copy = "a copied pool has the same ports as the original, so only one can run at a time"
-        return f"{text}: {copy}", f"stop that one first: mhsm down --data-dir {port.data_directory}"
-    if port.process_id is None:
-        return (
-            f"port {port.endpoint} is taken by another process",
-            f"to find the process: ss -ltnp 'sport = :{port.port}'",
-        )
-    return (
-        f"port {port.endpoint} is taken by process {port.process_id} ({port.command})",
-        "a pool keeps the ports that it was created with: stop that process",
-    )
-
-
-def explain_lost_pool(connection: Connection) -> str | None:
-    """Return an error message if most etcd members have lost their data, which cannot be repaired."""
-    lost = [str(entry.index) for entry in connection.partitions if entry.store_disk_lost]
-    if 2 * len(lost) <= len(connection.partitions):
-        return None
-    return f"the disks of partitions {', '.join(lost)} are lost, so the pool cannot be repaired"
 
 
 def failed_nodes(connection: Connection) -> list[int]:
@@ -99,13 +60,6 @@ def _damage(directory: Path, prefix: str) -> str:
     return damage.describe([each for each in found if each.path.is_relative_to(directory / prefix)])
 
 
-def store_remedy(index: int) -> str:
-    return (
-        f"if the store member's log reports damaged data in nodes/{index}/store:\n"
-        f"mhsm-fabric drain {index}\nmhsm-fabric replace {index}"
-    )
-
-
 def process_failure(connection: Connection) -> str | None:
     """Return why one of the pool's processes keeps exiting, or None if none does."""
     for name, (what, log) in PROCESSES.items():
@@ -118,22 +72,6 @@ def process_failure(connection: Connection) -> str | None:
                 reason = reason or _logged_reason(file, supervisor_log if file == agent_log else agent_log)
                 return f"partition {entry.index}: its {what} does not stay up: {reason}"
     return None
-
-
-def hardening_hint(connection: Connection, failure: str) -> str:
-    """Name the active measures that can cause this failure, and how to turn them off; or return ""."""
-    measures = []
-    if any("landlock" in entry.node_agent_hardening for entry in connection.partitions):
-        measures.append("landlock")
-    if connection.users.get("separated"):
-        measures.append("separate-users")
-    if not measures or not any(text in failure for text in _ACCESS_ERRORS):
-        return ""
-    return (
-        f"the hardening measure {' or '.join(measures)} may deny access to a file (mhsm help hardening)\n"
-        f"to start without {measures[0]}: mhsm up --disable-hardening "
-        + ",".join([*connection.disabled_hardening, measures[0]])
-    )
 
 
 def _logged_reason(log: Path, parent_log: Path) -> str:

@@ -8,14 +8,15 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass, replace
 from typing import Any, Final, Literal
 
-from hsm_pool.cli.pool import reachability, waiting_member
-from hsm_pool.status.partitions import PartitionStatus, process_state, serving_indexes
 from hsm_pool.client import calls
 from hsm_pool.client.connection import Connection
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.member_health import MemberHealth
 from hsm_pool.common.probes import ConnectionFault
 from hsm_pool.errors import MHSMError
+from hsm_pool.status import reachability, waiting_member
+from hsm_pool.status.partitions import process_state
+from hsm_pool.status.rows import PartitionStatus, serving_indexes
 from mhsm.pool.v1.pool_pb2 import GetPartitionStatusRequest, HealthReport
 
 CONTROLLER_SILENT_SECONDS_MAX: Final = 20
@@ -53,19 +54,19 @@ class Redundancy:
     """The tolerance in words, or "" if the pool does not serve."""
     store_members: Sequence[StoreMember] = ()
     problems: Sequence[Problem] = ()
+    has_external_store: bool = False
+    waiting_member: int | None = None
+    """This machine's index, if its etcd member waits for another machine's partition."""
 
     def lines(self) -> Iterator[str]:
         if self.summary:
             yield f"failure tolerance: {self.summary}"
             states = (f"{each.index} {each.health.lower().replace('_', ' ')}" for each in self.store_members)
             yield f"etcd members: {', '.join(states)}"
-        for problem in self.problems:
-            yield problem.message
 
     def to_document(self) -> dict[str, Any]:
         document = asdict(self)
-        del document["summary"]
-        return document
+        return {name: document[name] for name in ("failure_tolerance", "store_members", "problems")}
 
 
 def check(pool: Pool, connection: Connection, rows: list[PartitionStatus]) -> Redundancy:
@@ -85,10 +86,11 @@ def check(pool: Pool, connection: Connection, rows: list[PartitionStatus]) -> Re
             reports[index] = response.health
     found = assess(connection, rows, reports)
     problems = [*found.problems, *issuer_problems, *port_problems.result()]
+    waiting = None
     if endpoints := waiting_member.awaited_endpoints(connection):
-        index = next(entry.index for entry in connection.partitions if entry.is_here)
-        problems.append(Problem("store_member", index, waiting_member.describe(endpoints)))
-    return replace(found, problems=problems)
+        waiting = next(entry.index for entry in connection.partitions if entry.is_here)
+        problems.append(Problem("store_member", waiting, waiting_member.describe(endpoints)))
+    return replace(found, problems=problems, waiting_member=waiting)
 
 
 def assess(connection: Connection, rows: list[PartitionStatus], reports: _Reports) -> Redundancy:
@@ -101,7 +103,8 @@ def assess(connection: Connection, rows: list[PartitionStatus], reports: _Report
     problems += _link_problems(rows, members, reports)
     problems += _process_problems(connection, reports)
     tolerance, summary = _tolerance(connection, rows, members, reports)
-    return Redundancy(tolerance, summary, members, problems)
+    is_external = any(report.external_store for report in reports.values())
+    return Redundancy(tolerance, summary, members, problems, is_external)
 
 
 def _members(connection: Connection, reports: _Reports) -> list[StoreMember]:
@@ -130,8 +133,7 @@ def _tolerance(
     nodes = {row.index for row in rows}
     failed = {member.index for member in members if member.health in _MEMBER_PROBLEMS}
     failed |= {row.index for row in rows if row.store_disk_lost}
-    is_one_machine = _is_one_machine(connection)
-    unit = "node" if is_one_machine else "machine"
+    unit = "node" if is_one_machine(connection) else "machine"
     if needed := [
         str(lost) for lost in sorted(nodes) if not _can_serve(nodes - {lost}, serving, failed, reports)
     ]:
@@ -141,7 +143,7 @@ def _tolerance(
             None,
             f"unknown (partition {', '.join(missing)}: busy, or firmware of 1.4 or older)",
         )
-    if is_one_machine:
+    if is_one_machine(connection):
         return 1, "1 (any one node may fail, but all are on one machine)"
     return 1, "1 (any one machine may fail)"
 
@@ -191,7 +193,7 @@ def _process_problems(connection: Connection, reports: _Reports) -> Iterator[Pro
             yield Problem("supervisor", index, f"partition {index}: its supervisor is paused")
         seconds = report.controller_silent_seconds
         # On one machine, the controller's status file shows the same.
-        if seconds > CONTROLLER_SILENT_SECONDS_MAX and not _is_one_machine(connection):
+        if seconds > CONTROLLER_SILENT_SECONDS_MAX and not is_one_machine(connection):
             yield Problem(
                 "fabric_controller",
                 index,
@@ -204,7 +206,7 @@ def _issuer_problems(connection: Connection, responding: list[int]) -> Iterator[
     issuer = connection.token_issuer
     if not issuer:
         return
-    if _is_one_machine(connection):
+    if is_one_machine(connection):
         if process_state(issuer.get("process_id")) == "paused":
             yield Problem("token_issuer", 0, "the token issuer is paused, so Azure programs cannot sign in")
         return
@@ -218,7 +220,7 @@ def _issuer_problems(connection: Connection, responding: list[int]) -> Iterator[
 
 def _client_port_problems(connection: Connection, serving: Sequence[int]) -> list[Problem]:
     """Probe the ports for callers with tokens. Only the operator's host is expected to reach all of them."""
-    if _is_one_machine(connection) or connection.is_machine_directory or not serving:
+    if is_one_machine(connection) or connection.is_machine_directory or not serving:
         return []
     machines: dict[str, int] = {}
     for index in serving:
@@ -235,5 +237,5 @@ def _client_port_problems(connection: Connection, serving: Sequence[int]) -> lis
     ]
 
 
-def _is_one_machine(connection: Connection) -> bool:
+def is_one_machine(connection: Connection) -> bool:
     return len({entry.endpoint.rpartition(":")[0] for entry in connection.partitions}) == 1

@@ -17,9 +17,10 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from hsm_pool.cli.pool import diagnosis, status_command
+from hsm_pool.cli.pool import status_command
 from hsm_pool.client.connection import load_connection
 from hsm_pool.node.supervision.process_facts import supervisor_process_id
+from hsm_pool.status import inspection
 from tests.support.interrupted_command import start_module
 from tests.support.running_pool import mhsm, until
 from tests.unit.node.supervision.running_agent import write_fake_etcd
@@ -100,7 +101,7 @@ def test_an_interrupted_start_stops_its_processes_and_keeps_the_directory(
     with silent_partitions(created):
         paused = mhsm("status", "--data-dir", str(created), check=False)
         # Partitions that are still starting are just as silent, but are not paused.
-        monkeypatch.setattr(diagnosis, "process_state", lambda _: "running")
+        monkeypatch.setattr(inspection, "process_state", lambda _: "running")
         slow = CliRunner().invoke(status_command.status, ["--data-dir", str(created)])
     assert len(processes_of(created)) > 3
     assert "the pool is starting" in slow.stdout

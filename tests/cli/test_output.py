@@ -23,10 +23,11 @@ from hsm_pool.cli.common.options import CommonOptions
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.keys.key_output import show_keys
 from hsm_pool.cli.main import mhsm
-from hsm_pool.cli.pool import pools_command, redundancy, setup_command, status_command
-from hsm_pool.client.region_pair import Status
+from hsm_pool.cli.pool import pools_command, setup_command, status_command
 from hsm_pool.common.audit_record import AuditRecord
 from hsm_pool.node.etcd import etcd_binary
+from hsm_pool.status.inspection import Report
+from hsm_pool.status.observations import Observations
 from mhsm.keys.v1 import keys_pb2
 
 ALL_BYTES = bytes(range(256))
@@ -165,15 +166,14 @@ def test_status_watch_flushes_each_update_to_a_pipe(monkeypatch: pytest.MonkeyPa
         if len(looks) == 2:
             raise KeyboardInterrupt
 
-    monkeypatch.setattr(status_command, "read_status_rows", lambda *_: [])
-    monkeypatch.setattr(redundancy, "check", lambda *_: redundancy.Redundancy())
-    monkeypatch.setattr(status_command, "read_regions", lambda _: Status())
+    monkeypatch.setattr(status_command, "inspect", lambda *_: Report(Observations([]), [], None))
+    monkeypatch.setattr(status_command, "_lines", lambda *_, **__: [])
     monkeypatch.setattr(status_command.time, "sleep", pause)
     # Output that is not flushed does not reach the pipe.
     monkeypatch.setattr(status_command.sys, "stdout", io.TextIOWrapper(pipe))
     nothing: Any = None
     with pytest.raises(KeyboardInterrupt):
-        status_command._watch(nothing, nothing, tmp_path)
+        status_command._watch(nothing, nothing, tmp_path, verbose=False)
     assert looks[0] > 0
     assert looks[1] == 2 * looks[0]
 

@@ -98,7 +98,8 @@ RULES: tuple[tuple[str, str], ...] = (
     ("", r"^(?:! )?waiting: .*\n"),
     # On a busy machine, a lease may lapse or a health check may time out.
     ("", r"^(?:[|!] )?(?:failure tolerance:|etcd members:|etcd member \d at) .*\n"),
-    ("", r"^! next: mhsm help trouble\n"),
+    ("", r"^\| (?:partition \d: it has no lease|no partition has a lease.*)\n"),
+    ("", r"^! hint: to see whether .*\n! next: mhsm status --watch.*\n! next: mhsm help trouble\n"),
     (r'"\1": <\1>', r'"(failure_tolerance|health)": [^,}\n]+'),
     (r'\1"problems": <problems>', r'("store_members": \[[^\]]*\],[\s:]*)"problems": \[[^\]]*\]'),
     # Depends on who started the pool and which users are available.

@@ -71,7 +71,7 @@ def test_a_restore_mentions_lmks_if_they_can_matter(tmp_path, has_payment, sourc
     with (
         mock.patch.object(CommonOptions, "connect") as connect,
         mock.patch.object(backup_commands, "backups") as backups,
-        mock.patch.object(backup_commands, "restore_progress"),
+        mock.patch.object(backup_commands, "restores"),
         mock.patch.object(backup_commands.lost_access, "find", return_value=[]),
     ):
         pool = connect.return_value.__enter__.return_value

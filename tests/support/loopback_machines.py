@@ -160,6 +160,25 @@ class LoopbackMachines:
             "a report",
         )
 
+    def restore_staggered_images(self, *, is_running):
+        """Copy the machines in turn, each after creating the key "before-N". Then restore all copies."""
+        for index in ALL:
+            image = self.home / f"image-{index}"
+            self.use(f"mhsm key create before-{index} --type EC --curve P-256")
+            if is_running:
+                with self.frozen(index):
+                    copy(self.directory(index), image)
+            else:
+                self.run(f"mhsm down --data-dir {self.directory(index)}")
+                copy(self.directory(index), image)
+                self.up(index)
+            self.await_states("SERVING")
+            for witness in set(ALL) - {index}:
+                self.await_witness(index, witness, image)
+        self.power_off(*ALL)
+        for index in ALL:
+            copy(self.home / f"image-{index}", self.directory(index))
+
     def follow_remedies(self, indexes=ALL):
         """Run the commands that the status prints until these partitions serve from intact disks.
 

@@ -55,6 +55,6 @@ def test_up_and_status_fail_and_the_guide_recovers_the_keys(program_of, tmp_path
 
     page = (ROOT / "docs/guides/operating/trouble.md").read_text()
     variables = os.environ | {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
-    tutorials.follow(tutorials.section(page, "No partition can serve"), [], variables, tmp_path)
+    tutorials.follow(tutorials.section(page, "POOL_LOST"), [], variables, tmp_path)
     with pool.client() as client:
         client.verify("keys/signer", "ES256", bytes(32), signature)

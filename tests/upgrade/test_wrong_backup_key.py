@@ -86,6 +86,9 @@ def test_the_pool_reports_the_damage_and_the_printed_remedy_works(program_of, tm
         assert json.loads(repaired)["recovery_verified"]
         assert not json.loads(useless)["recovery_verified"]
 
+        (older,) = CURRENT.commands("1 mhsm backup check --from sound", home=tmp_path)
+        assert "release 1.4 replaced the pool's key of that generation" in older.errors
+
         for backup, domain in (("repaired", "generation"), ("sound", "second")):
             pool.commands("mhsm down")
             pool.data.rename(tmp_path / f"before-{backup}")

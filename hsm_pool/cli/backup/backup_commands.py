@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-from hsm_pool.cli.backup import lost_access, recovery_check, restore_progress
+from hsm_pool.cli.backup import lost_access, recovery_check
 from hsm_pool.cli.common.exit_codes import INTERRUPTED, Failure, fail
 from hsm_pool.cli.common.files import reject_stdout
 from hsm_pool.cli.common.lazy import LazyGroup
@@ -30,6 +30,8 @@ from hsm_pool.client import backup_calls, backups
 from hsm_pool.client.locations import Location, open_location
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError, RestoreState
+from hsm_pool.status import restores
+from hsm_pool.status.findings import as_text
 from hsm_pool.tools.interruption import interruptible
 from mhsm.backup.v1 import backup_pb2
 from mhsm.keys.v1 import keys_pb2
@@ -170,7 +172,7 @@ def restore(location: str, yes: bool, common: CommonOptions) -> None:
         principals, steps = _find_lost_access(pool, source, source_pool_id)
     text = "1 object is restored" if counts.keys == 1 else f"{counts.keys} objects are restored"
     common.report(
-        {"restore": restore_progress.to_document(state), "principals_without_access": principals},
+        {"restore": restores.to_document(state), "principals_without_access": principals},
         text=text,
         next_steps="\n".join([*steps, "mhsm status"]) + lmk_hint,
     )
@@ -193,10 +195,10 @@ def _find_lost_access(
 
 def _fail_if_restoring(pool: Pool, location: str) -> None:
     """After an interruption, exit with the steps to continue the restore, if one is in progress."""
-    state = restore_progress.active_restore(pool)
+    state = restores.active_restore(pool)
     if state is not None:
-        message = f"interrupted: {restore_progress.status_line(state)}"
-        next_steps = restore_progress.next_steps(state, location)
+        message = f"interrupted: {restores.status_line(state)}"
+        next_steps = as_text(restores.steps(state, location))
         raise Failure(message, next_steps, INTERRUPTED, definite=False) from None
 
 
@@ -227,7 +229,7 @@ def status(common: CommonOptions) -> None:
     if state is None:
         common.report({"restore": None}, text="there was no restore")
         return
-    _report_restore(state, common, f"restore {state.restore_id}: {restore_progress.phase(state)}")
+    _report_restore(state, common, f"restore {state.restore_id}: {restores.phase(state)}")
 
 
 @backup_group.command("cancel", short_help="Cancel a restore that is not committed yet.")
@@ -240,7 +242,7 @@ def cancel(common: CommonOptions) -> None:
 
 
 def _report_restore(state: backup_pb2.Restore, common: CommonOptions, text: str) -> None:
-    common.report({"restore": restore_progress.to_document(state)}, text=text, next_steps="mhsm status")
+    common.report({"restore": restores.to_document(state)}, text=text, next_steps="mhsm status")
 
 
 def _manifest_summary(manifest: bytes) -> dict[str, Any]:

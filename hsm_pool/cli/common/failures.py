@@ -36,6 +36,8 @@ from hsm_pool.errors import (
     ShareRefused,
     Unauthenticated,
 )
+from hsm_pool.status import remedies
+from hsm_pool.status.findings import as_text
 from security_domain.errors import (
     QuorumMissing,
     RejectionReason,
@@ -59,10 +61,6 @@ DOWNLOAD = inactive_pool.DOWNLOAD
 _OTHER_DOMAIN = (
     "a lost pool's backup needs a new pool with the security-domain file of its generation\n"
     "mhsm help recovery"
-)
-REPLACE_BACKUP_KEY = (
-    "mhsm security-domain new-generation --required N --output generation.json --officer CERTIFICATE...\n"
-    "then take a new backup, and keep the old security-domain file for the earlier ones"
 )
 _STOP = "stop: find out who produced it; mhsm help attestation"
 _OTHER_MEASUREMENT = (
@@ -92,13 +90,6 @@ _ALWAYS: dict[type[Exception], tuple[str, int]] = {
 """The next steps and exit code of each error type for which they do not depend on the error's details."""
 
 
-POLL = "poll the download: GET /securitydomain/download/pending at any partition (mhsm help azure)"
-"""The hint for a pool whose security domain was downloaded over REST.
-
-Such a pool becomes active when the download's status is polled, which no mhsm command does.
-"""
-
-
 def failure_of(error: Exception, request_id: str | None = None, key: str = "NAME") -> Failure:
     """Convert an error to a failure. ``request_id`` and ``key`` are those of the failed command, if any."""
     if isinstance(error, FileNotFoundError) and error.filename == "setpriv":
@@ -109,7 +100,7 @@ def failure_of(error: Exception, request_id: str | None = None, key: str = "NAME
         failure = failure.with_message(f"partition {index}: {failure.message}")
         failure.next_steps += "\n" + with_pool_options(_outage_hints(error, index))
     if isinstance(error, BackupRefused) and error.metadata.get("cause") == BackupRefused.WRONG_KEY:
-        failure.next_steps = with_pool_options(REPLACE_BACKUP_KEY)
+        failure.next_steps = with_pool_options(as_text(remedies.NEW_BACKUP_KEY))
     failure.details = tuple(getattr(error, "__notes__", ()))
     if isinstance(error, CloudError):
         failure.reason, failure.definite = error.error.get("code", ""), not isinstance(error, OutcomeUnknown)
@@ -145,7 +136,7 @@ def _failure_of(error: Exception, request_id: str | None, key: str) -> Failure:
             return Failure(text, "mhsm backup status", FAILED)
         case NotActivated():
             polled = error.metadata.get("cause") == Cause.DOWNLOADED_OVER_REST.name
-            return Failure(text, inactive_pool.next_steps(POLL if polled else DOWNLOAD), LOCKED)
+            return Failure(text, inactive_pool.next_steps(remedies.POLL.text if polled else DOWNLOAD), LOCKED)
         case ShareRefused():
             because = error.metadata.get("cause", "")
             return Failure(text, _SHARE_REFUSED_BECAUSE.get(because, _SHARE_REFUSED), QUORUM)

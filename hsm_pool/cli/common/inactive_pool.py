@@ -14,16 +14,12 @@ import click
 
 from hsm_pool.client.connection import NoClient, NoConnection
 from hsm_pool.errors import MHSMError
+from hsm_pool.status import remedies
+from hsm_pool.status.findings import as_text
 from mhsm.security_domain.v1 import security_domain_pb2
 
-RECOVER: Final = (
-    "to recover a lost pool, do not download a new security domain; use the lost pool's file:\n"
-    "mhsm security-domain init-recovery --security-domain FILE --output attempt.json"
-)
-DOWNLOAD: Final = (
-    "mhsm security-domain download --required 2 --output security-domain.json "
-    f"--attempt-output activation.json --officer FILE --officer FILE --officer FILE\n{RECOVER}"
-)
+DOWNLOAD: Final = as_text(remedies.DOWNLOAD)
+RECOVER: Final = as_text(remedies.DOWNLOAD[1:])
 _RESTORE_COMMANDS: Final = (" restore", " restore-key", " backup check")
 _QUERY_SECONDS: Final = 3.0
 

@@ -1,4 +1,4 @@
-"""Reports the missing and damaged files of a data directory for ``mhsm up`` and ``mhsm status``."""
+"""Reports the missing and damaged files of a data directory for ``mhsm up``."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def check_before_start(directory: Path, accepted: Sequence[Path]) -> None:
         fail(damage.describe(fatal), damage.remedies(fatal), reason=REASON)
     if reissued := [each for each in found if each.is_reissued]:
         echo(f"warning: {damage.describe(reissued)}; reissuing", err=True)
-    show(directory, [each for each in found if not each.is_reissued], as_warning=True)
+    _warn(directory, [each for each in found if not each.is_reissued])
 
 
 def _accept(directory: Path, accepted: Sequence[Path], found: list[damage.Damage]) -> None:
@@ -78,7 +78,7 @@ def _accept(directory: Path, accepted: Sequence[Path], found: list[damage.Damage
         outdated_disk.accept(directory, outdated_node)
 
 
-def show(directory: Path, found: list[damage.Damage], *, as_warning: bool = False) -> None:
+def _warn(directory: Path, found: list[damage.Damage]) -> None:
     """Print the files that have the same remedy on one line, followed by that remedy."""
     groups: dict[str, list[damage.Damage]] = {}
     for each in found:
@@ -87,12 +87,9 @@ def show(directory: Path, found: list[damage.Damage], *, as_warning: bool = Fals
             remedy = f"{each.remedy} --data-dir {quote(each.directory)}"
         groups.setdefault(remedy, []).append(each)
     for remedy, group in groups.items():
-        if as_warning:
-            echo(f"warning: {damage.describe(group)}", err=True)
-        else:
-            echo(damage.describe(group))
+        echo(f"warning: {damage.describe(group)}", err=True)
         print_next_steps(remedy)
 
 
-def to_documents(found: list[damage.Damage]) -> list[dict[str, str]]:
+def to_documents(found: Sequence[damage.Damage]) -> list[dict[str, str]]:
     return [{"file": str(each.path), "problem": each.problem, "remedy": each.remedy} for each in found]

@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 import json
-import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-from hsm_pool.status.partitions import PartitionStatus
 from hsm_pool.client.connection import Connection
 from hsm_pool.common.regular_files import read_own_file
 from hsm_pool.node.supervision import process_facts
+from hsm_pool.status.inspection import controller_silent_seconds
+from hsm_pool.status.rows import PartitionStatus
 
 _STATUS_BYTES_MAX = 1024 * 1024
 
 
-def hardening_lines(rows: list[PartitionStatus]) -> Iterator[str]:
+def hardening_lines(rows: Sequence[PartitionStatus]) -> Iterator[str]:
     """Yield the processes' hardening measures. Partitions or node agents with the same ones share a line."""
     for who in ("partition", "node agent"):
         alike: dict[str, list[str]] = {}
@@ -31,7 +31,7 @@ def hardening_lines(rows: list[PartitionStatus]) -> Iterator[str]:
             yield f"ceremony child of partition {row.index}: {_hardened_with(child)}"
 
 
-def why_no_landlock(connection: Connection, rows: list[PartitionStatus]) -> str:
+def why_no_landlock(connection: Connection, rows: Sequence[PartitionStatus]) -> str:
     """Return the reason if the data directory's file system keeps the local nodes from using Landlock."""
     if all("landlock" in measures for row in rows if (measures := row.node_agent_hardening)):
         return ""
@@ -80,14 +80,6 @@ def isolation_lines(connection: Connection) -> Iterator[str]:
             yield f"fabric controller: no bubblewrap: {controller['bubblewrap_reason']}"
     if connection.supervisor_process_id is not None:
         yield process_facts.format_users(process_facts.inspect_users(connection))
-
-
-def controller_silent_seconds(connection: Connection) -> int | None:
-    try:
-        written_at = (Path(connection.fabric_controller["data_directory"]) / "status.json").lstat().st_mtime
-    except (OSError, KeyError):
-        return None
-    return max(0, int(time.time() - written_at))
 
 
 def _sandbox(connection: Connection) -> dict[str, Any]:

@@ -12,7 +12,7 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from hsm_pool.cli.pool import bytecode, outage, start_failures
+from hsm_pool.cli.pool import bytecode, start_failures
 from hsm_pool.cli.pool.supervisor_launcher import SupervisorLauncher, make_paths_absolute
 from hsm_pool.client import region_files
 from hsm_pool.client.command_failures import STILL_STARTING
@@ -23,6 +23,7 @@ from hsm_pool.limits import START_SECONDS_DEFAULT
 from hsm_pool.node.provisioning import ports
 from hsm_pool.node.supervision import partition_states
 from hsm_pool.node.supervision.process_facts import local_supervisor, supervisor_process_id
+from hsm_pool.status import firmware, process_failures
 from hsm_pool.tools.interruption import defer_signals
 
 if TYPE_CHECKING:
@@ -224,7 +225,7 @@ class PoolStart:
 
     def _await_member(self, connection: Connection, start_deadline: float) -> None:
         """Warn if the etcd member does not start. The partition can serve through the other two members."""
-        from hsm_pool.cli.pool import waiting_member  # imports the TLS library
+        from hsm_pool.status import waiting_member  # imports the TLS library
 
         deadline = min(start_deadline, time.monotonic() + _MEMBER_SECONDS)
         while endpoints := waiting_member.awaited_endpoints(connection):
@@ -253,22 +254,23 @@ class PoolStart:
 
     def _network_problems(self) -> list[str]:
         """Describe the failed links and etcd members that may keep one machine of three from starting."""
-        from hsm_pool.cli.pool import partition_status, redundancy
-        from hsm_pool.client.pool import Pool
+        from hsm_pool.status.findings import Code
+        from hsm_pool.status.inspection import inspect_as_observer
 
         connection = self._connection()
         if connection is None or not connection.is_machine_directory:
             return []
-        with Pool(connection, connection.observer) as pool:
-            found = redundancy.check(pool, connection, partition_status.read_status_rows(pool, connection))
-        return [each.message for each in found.problems if each.component in {"link", "store_member"}]
+        findings = inspect_as_observer(connection).findings
+        return [each.message for each in findings if each.code in {Code.PORT_UNREACHABLE, Code.MEMBER_DOWN}]
 
     def _with_way_back(self, failure: NotStarted) -> NotStarted:
         """Add the latest patch and the recovery guide, unless this is the pool's first start."""
         if not self._has_run_before:
             return failure
-        text = outage.with_patch(str(failure), outage.latest_patch(self._directory))
-        steps = [*outage.firmware_problems(self._directory), failure.next_steps, outage.LAST_RESORT]
+        found = firmware.read(self._directory)
+        text = found.with_patch(str(failure))
+        last_resort = f"if the pool does not return to service, {start_failures.RECOVER}"
+        steps = [*found.problems, failure.next_steps, last_resort]
         return NotStarted(text, "\n".join(steps), permanent=failure.permanent, reason=failure.reason)
 
     def _timed_out(self, waits_for: str) -> NotStarted:
@@ -297,7 +299,7 @@ class PoolStart:
             silent = next((name for name, url in urls.items() if not accepts_connections(url)), None)
             if silent is None:
                 return
-            if why := start_failures.cloud_failures(connection).get(silent):
+            if why := process_failures.cloud_failures(connection).get(silent):
                 raise NotStarted(why, "mhsm status", permanent=False)
             waits_for = f"the {silent.replace('_', ' ')} does not respond"
             if time.monotonic() > deadline:
@@ -368,7 +370,7 @@ class PoolStart:
                 self._process, self.joined = None, True
                 return
             log = self._directory / "supervisor.log"
-            why = start_failures.last_error(log, self._log_size) or "no reason was logged"
+            why = process_failures.last_error(log, self._log_size) or "no reason was logged"
             raise NotStarted(f"the supervisor exited immediately: {why}", f"log: {log}")
 
     def _connection(self) -> Connection | None:
@@ -384,10 +386,10 @@ class PoolStart:
         lost = start_failures.explain_lost_pool(connection)
         if lost:
             raise NotStarted(lost, f"{start_failures.RECOVER}\nmhsm down", permanent=False)
-        failed = start_failures.failed_nodes(connection)
+        failed = process_failures.failed_nodes(connection)
         if not failed or failed == [self.failed_node]:
             return
-        why = start_failures.process_failure(connection) or ""
+        why = process_failures.process_failure(connection) or ""
         check_disk_space(self._directory, _MEBIBYTE)  # a full disk would be the cause of any logged error
         if not all(entry.is_here for entry in connection.partitions):
             # Keep one machine of three running, so that its partition can be replaced from the first one.

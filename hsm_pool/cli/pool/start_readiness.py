@@ -9,11 +9,11 @@ import socket
 import time
 from typing import TYPE_CHECKING, NamedTuple
 
-from hsm_pool.cli.pool import reachability
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.probes import ConnectionFault
 from hsm_pool.common.settings import listened_on
 from hsm_pool.errors import MHSMError
+from hsm_pool.status import reachability
 from mhsm.enclave.v1 import enclave_pb2
 from mhsm.pool.v1 import pool_pb2
 

@@ -31,12 +31,9 @@ from hsm_pool.cli.pool import (
     cloud_options,
     damaged_files,
     hardening_option,
-    newest_data,
-    outage,
     pool_settings,
     pool_start,
     prerequisites,
-    start_failures,
     store_quota,
     task_limit,
     up_options,
@@ -182,30 +179,23 @@ def _report_outage(
     from mhsm.enclave.v1.enclave_pb2 import PARTITION_STATE_LOCKED, PARTITION_STATE_PROVISIONED
 
     if start.has_lost_disk:
-        why = f"this machine's node is running, but {start_failures.LOST_DISK}"
+        why = "this machine's node is running, but the disk of its store member is lost or outdated"
         hint = "once the other two machines run, the status names the commands that repair this one"
         _fail_unless_attached(start, Failure(why, f"{hint}\nmhsm status", UNREACHABLE))
         return
     if start.serves or start.awaited or set(states) <= {PARTITION_STATE_LOCKED, PARTITION_STATE_PROVISIONED}:
         return
-    from hsm_pool.cli.pool import diagnosis, partition_status
-    from hsm_pool.client.pool import Pool
+    from hsm_pool.cli.pool import advice  # both are slow to import, and rarely needed
+    from hsm_pool.status.inspection import inspect_as_observer
 
     connection = load_connection(directory)
-    with Pool(connection, connection.observer) as pool:
-        rows = partition_status.read_status_rows(pool, connection)
-    found = outage.find(rows, directory)
-    if found is None:
+    report = inspect_as_observer(connection)
+    if report.outage is None:
         return
-    steps = [found.next_steps]
-    if protective := newest_data.next_steps(rows):
-        steps = ["mhsm status", protective]
-    elif not found.permanent:
-        remedy = outage.unreadable_record_steps(rows, directory) or ["mhsm status"]
-        steps = [*diagnosis.next_steps(rows, {}), *remedy, *steps]
-    failure = Failure(found.message, "\n".join(steps), UNREACHABLE, reason=outage.REASON)
-    failure.details = tuple(f"partition {row.index}: {row.reason}" for row in rows if row.reason)
-    if found.permanent:
+    steps = advice.next_steps(connection, report)
+    failure = Failure(report.outage.message, steps, UNREACHABLE, reason="NO_PARTITION_CAN_SERVE")
+    failure.details = tuple(advice.messages(report))
+    if report.outage.permanent:
         raise failure
     _fail_unless_attached(start, failure)
 

@@ -77,7 +77,7 @@ def report_started(
     from_outside = f"HTTPS_PROXY={proxy} https_proxy={proxy} NO_PROXY={host} no_proxy={host}"
     grpc_endpoint = f"{cloud.second_address or cloud_settings.LOOPBACK}:{cloud.grpc_port}"
     if "QUARANTINED" in names:  # it needs a repair rather than an upgrade
-        next_steps = "\n".join([*_quarantine_steps(directory), next_steps])
+        next_steps = f"{_quarantine_steps(directory)}\nmhsm status{option}"
     else:
         _warn_about_other_firmware(directory)
     _warn_about_issuer_directories(directory)
@@ -119,14 +119,12 @@ def report_started(
     )
 
 
-def _quarantine_steps(directory: Path) -> list[str]:
-    from hsm_pool.cli.pool import outage, partition_status  # slow, and rarely needed
-    from hsm_pool.client.pool import Pool
+def _quarantine_steps(directory: Path) -> str:
+    from hsm_pool.cli.pool import advice  # both are slow to import, and rarely needed
+    from hsm_pool.status.inspection import inspect_as_observer
 
     connection = load_connection(directory)
-    with Pool(connection, connection.observer) as pool:
-        rows = partition_status.read_status_rows(pool, connection)
-    return outage.unreadable_record_steps(rows, directory)
+    return advice.next_steps(connection, inspect_as_observer(connection))
 
 
 def _warn_about_other_firmware(directory: Path) -> None:

@@ -23,7 +23,7 @@ from hsm_pool.cli.common.input_files import errors_for_file, fail_on_parse_error
 from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, partition_option
 from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.security_domain import evidence_files
-from hsm_pool.cli.security_domain.ceremony_progress import DOMAIN_FILE, purpose, stage, untested_officers
+from hsm_pool.cli.security_domain.ceremony_progress import DOMAIN_FILE, untested_officers
 from hsm_pool.cli.security_domain.evidence_files import Anchors
 from hsm_pool.client import ceremony_options
 from hsm_pool.client.connection import load_connection
@@ -33,6 +33,7 @@ from hsm_pool.limits import CEREMONY_SECONDS, PARTITIONS
 from hsm_pool.partition.attestation.claims import Claims
 from hsm_pool.partition.attestation.evidence import exchange_key_report_data
 from hsm_pool.partition.attestation.verifier import Expected, claimed_pool_id, unverified_claims
+from hsm_pool.status.ceremonies import purpose, stage
 from mhsm.evidence.v1 import evidence_pb2
 from mhsm.security_domain.v1 import security_domain_pb2
 from security_domain import container, officers, submission

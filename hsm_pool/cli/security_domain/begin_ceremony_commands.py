@@ -35,13 +35,13 @@ from hsm_pool.cli.security_domain.ceremony_progress import (
     download_command,
     fetch_file,
     officer_key,
-    purpose,
     submit_share,
 )
 from hsm_pool.cli.security_domain.officer_keys import OFFICER_FILE
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError
 from hsm_pool.limits import PARTITIONS
+from hsm_pool.status.ceremonies import purpose
 from hsm_pool.tools.interruption import interruptible
 from mhsm.security_domain.v1 import security_domain_pb2
 from security_domain import container, officers

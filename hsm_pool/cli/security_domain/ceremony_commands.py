@@ -23,7 +23,7 @@ from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import failure_of
 from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.common.terminal import echo
-from hsm_pool.cli.security_domain import ceremony_progress, token_uri
+from hsm_pool.cli.security_domain import token_uri
 from hsm_pool.cli.security_domain.officer_keys import (
     PasswordFiles,
     password_file_option,
@@ -32,6 +32,7 @@ from hsm_pool.client import audit_calls
 from hsm_pool.client.connection import Connection, NoConnection, load_connection
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.atomic_write import fsync_path
+from hsm_pool.status.ceremonies import active_ceremonies
 from hsm_pool.tools.ceremony_runner import transcript, verification
 from hsm_pool.tools.ceremony_runner.display import show_parameters, show_plan, show_step
 from hsm_pool.tools.ceremony_runner.interaction import (
@@ -320,7 +321,7 @@ def verify(transcript_file: Path, ca_file: Path | None, files: tuple[Path, ...],
 def _active_attempts(connection: Connection) -> dict[int, bytes]:
     """Return the id of the ceremony in progress at each partition that responds."""
     with Pool(connection, "administrator", timeout_seconds=_STATUS_SECONDS) as pool:
-        ceremonies = ceremony_progress.active_ceremonies(pool, range(len(connection.partitions)))
+        ceremonies = active_ceremonies(pool, range(len(connection.partitions)))
     return {index: entry.attempt_id for index, entry in ceremonies.items() if not isinstance(entry, str)}
 
 

@@ -1,11 +1,10 @@
-"""Describes the progress, result and next step of a security-domain ceremony."""
+"""Describes the result and next step of a security-domain ceremony."""
 
 from __future__ import annotations
 
 import shlex
 import time
 from collections.abc import Iterable, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -13,6 +12,7 @@ from hsm_pool.cli.common.exit_codes import LOCKED, fail
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.errors import MHSMError
 from hsm_pool.limits import PARTITIONS
+from hsm_pool.status.ceremonies import purpose
 from mhsm.enclave.v1 import enclave_pb2
 from mhsm.security_domain.v1 import security_domain_pb2
 
@@ -21,7 +21,6 @@ if TYPE_CHECKING:
 
 ATTEMPT_FILE, DOMAIN_FILE, OFFICER_KEY = "ATTEMPT.json", "SECURITY-DOMAIN.json", "OFFICER.key"
 """Placeholders for unknown file names in suggested commands."""
-SUPERSEDED = "superseded by another ceremony or by rotate-kek"
 _UNLOCKED_SECONDS = 10.0
 """How long to wait for an unlocked partition to serve requests. If it does not, ``mhsm status`` shows why."""
 _POLL_SECONDS = 0.1
@@ -34,55 +33,10 @@ _DONE = {
 }
 
 
-def purpose(ceremony: security_domain_pb2.Ceremony) -> str:
-    """Return the name of a ceremony's purpose, such as "activation"."""
-    name = security_domain_pb2.CeremonyPurpose.Name(ceremony.purpose)
-    return name.removeprefix("CEREMONY_PURPOSE_").lower()
-
-
-def stage(ceremony: security_domain_pb2.Ceremony) -> str:
-    """Return whose shares a share rotation waits for, or "" for other ceremonies, which have one stage."""
-    if ceremony.purpose != security_domain_pb2.CEREMONY_PURPOSE_SHARE_ROTATION:
-        return ""
-    return "new officers" if ceremony.new_file else "old quorum"
-
-
 def untested_officers(ceremony: security_domain_pb2.Ceremony) -> list[str]:
     """Return the thumbprints of a share rotation's new officers who have not submitted a new share."""
     tested = ceremony.accepted_officers if ceremony.new_file else ()
     return [officer for officer in ceremony.new_officers if officer not in tested]
-
-
-def active_ceremonies(
-    pool: Pool, partitions: Iterable[int] = range(PARTITIONS)
-) -> dict[int, security_domain_pb2.Ceremony | str]:
-    """Return each partition's ceremony in progress, if any, or the error message if its query fails."""
-    # In parallel, because a query is retried for seconds while its partition has no lease.
-    with ThreadPoolExecutor(PARTITIONS) as threads:
-        queries = {index: threads.submit(pool.get_ceremony, index) for index in partitions}
-    ceremonies: dict[int, security_domain_pb2.Ceremony | str] = {}
-    for index, query in queries.items():
-        try:
-            ceremony = query.result()
-        except MHSMError as error:
-            ceremonies[index] = error.message
-            continue
-        if ceremony:
-            ceremonies[index] = ceremony
-    return ceremonies
-
-
-def progress(ceremony: security_domain_pb2.Ceremony) -> str:
-    parts = [purpose(ceremony).replace("_", " ")]
-    if stage(ceremony):
-        parts.append(f"stage: {stage(ceremony)}")
-    if ceremony.superseded:
-        parts.append(SUPERSEDED)
-    elif ceremony.required:
-        parts.append(f"{ceremony.accepted} of {ceremony.required} shares")
-    else:
-        parts.append("waits for a restore blob")
-    return ", ".join(parts)
 
 
 def next_command(ceremony: security_domain_pb2.Ceremony) -> str:

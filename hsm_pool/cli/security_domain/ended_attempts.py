@@ -14,10 +14,11 @@ from contextlib import suppress
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.options import CommonOptions
 from hsm_pool.cli.security_domain.attempts import Attempt, describe_expiry, restart_hint
-from hsm_pool.cli.security_domain.ceremony_progress import SUPERSEDED, next_command
+from hsm_pool.cli.security_domain.ceremony_progress import next_command
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import CeremonyState, MHSMError, PermissionDenied
 from hsm_pool.partition.attestation.verifier import unverified_claims
+from hsm_pool.status.ceremonies import SUPERSEDED
 
 
 def require_in_progress(attempt: Attempt, common: CommonOptions) -> None:

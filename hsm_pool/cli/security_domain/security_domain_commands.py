@@ -29,10 +29,10 @@ from hsm_pool.cli.security_domain.attempts import (
     to_document,
     write_attempt,
 )
-from hsm_pool.cli.security_domain.ceremony_progress import stage
 from hsm_pool.cli.security_domain.check_share_command import check_share
 from hsm_pool.cli.security_domain.submit_share_command import submit_share
 from hsm_pool.limits import PARTITIONS
+from hsm_pool.status.ceremonies import SUPERSEDED, active_ceremonies, progress, stage
 from mhsm.security_domain.v1 import security_domain_pb2
 from security_domain.fingerprints import words
 
@@ -109,7 +109,7 @@ def fetch_file(
             "then fetch the file, and cancel the ceremony if you do not need it",
         )
     if ceremony.superseded:
-        fail(f"this ceremony was {ceremony_progress.SUPERSEDED}", ceremony_progress.next_command(ceremony))
+        fail(f"this ceremony was {SUPERSEDED}", ceremony_progress.next_command(ceremony))
     if azure_output and not ceremony.azure_security_domain_file:
         fail("this pool has no file in Azure's format: its domain was recovered without one")
     if not ceremony.security_domain_file:
@@ -148,7 +148,7 @@ def status(common: CommonOptions) -> None:
     A partition that does not respond is named. The exit code is 5 if more than one does not respond.
     """
     with common.connect() as pool:
-        ceremonies = ceremony_progress.active_ceremonies(pool)
+        ceremonies = active_ceremonies(pool)
     entries: list[dict[str, Any]] = []
     lines: list[str] = []
     next_steps: list[str] = []
@@ -158,7 +158,7 @@ def status(common: CommonOptions) -> None:
             lines.append(f"partition {index}: {ceremony}")
             continue
         entries.append({"partition": index, **to_document(ceremony)})
-        lines.append(f"partition {index}: {ceremony_progress.progress(ceremony)}")
+        lines.append(f"partition {index}: {progress(ceremony)}")
         lines.append(f"  until {ceremony.expires.ToJsonString()}")
         lines += [f"  {name}: {words(data)}" for name, data in _fingerprint_inputs(ceremony).items()]
         names = officer_names(ceremony.security_domain_file)

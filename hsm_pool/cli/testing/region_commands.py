@@ -20,6 +20,8 @@ from hsm_pool.cli.common.terminal import echo
 from hsm_pool.client.region_files import FIRMWARE_FLOOR, SECURITY_DOMAIN
 from hsm_pool.client.region_pair import WAIT_SECONDS, LostChanges, Status
 from hsm_pool.cloud.region_controls import Regions
+from hsm_pool.status.checks import regions
+from hsm_pool.status.findings import as_text, steps_of
 
 _REGION = click.argument("name", metavar="REGION")
 _LOSE = "delete the keys, roles and logs in {name}?"
@@ -109,14 +111,4 @@ def status_lines(current: Status) -> list[str]:
 
 def next_steps(current: Status) -> str:
     """Return the commands that undo the rehearsal's controls, or complete a patch."""
-    steps = []
-    if current.link_cut:
-        steps.append("mhsm region restore-link")
-    for region, other in zip(current.regions, reversed(current.regions), strict=True):
-        if region.state == "lost":
-            steps.append(f"to refill {region.name} from the other region:")
-        if region.state in {"stopped", "lost"}:
-            steps.append(f"mhsm region start {quote(region.name)}")
-        if FIRMWARE_FLOOR in other.pending:
-            steps.append(f"mhsm-fabric patch VERSION --data-dir {quote(region.data_directory)}")
-    return "\n".join(steps)
+    return as_text(steps_of(regions.check(current)))

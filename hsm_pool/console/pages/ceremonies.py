@@ -12,12 +12,6 @@ from typing import Any, Final
 
 from starlette.responses import Response
 
-from hsm_pool.status.partitions import (
-    PartitionStatus,
-    has_lost_all_leases,
-    read_status_rows,
-    ready_for_queries,
-)
 from hsm_pool.cli.security_domain import ceremony_progress
 from hsm_pool.cli.security_domain.attempts import common_name
 from hsm_pool.cli.security_domain.begin_ceremony_commands import require_no_ceremony
@@ -28,6 +22,9 @@ from hsm_pool.console.forms import PEM_CERTIFICATE, Action, Done, Field, Form, V
 from hsm_pool.console.visit import Page, Visit, valid_number
 from hsm_pool.errors import InvalidField, NotFresh
 from hsm_pool.limits import PARTITIONS
+from hsm_pool.status import ceremonies
+from hsm_pool.status.partitions import read_status_rows
+from hsm_pool.status.rows import PartitionStatus, ready_for_queries
 from mhsm.security_domain.v1 import security_domain_pb2
 from security_domain import container, officers
 from security_domain.fingerprints import words
@@ -76,9 +73,7 @@ def _domain_in_force(pool: Pool, row: PartitionStatus) -> _Domain:
 
 def _progress(ceremony: security_domain_pb2.Ceremony, clients: Clients) -> _Progress:
     # Commands never overwrite a file, so the names differ for each attempt and stage.
-    suffix = ceremony.attempt_id.hex()[:6] + (
-        "-new" if ceremony_progress.stage(ceremony) == "new officers" else ""
-    )
+    suffix = ceremony.attempt_id.hex()[:6] + ("-new" if ceremonies.stage(ceremony) == "new officers" else "")
     attempt, domain = f"attempt-{suffix}.json", f"security-domain-{suffix}.json"
     rows = []
     file = ceremony.security_domain_file
@@ -90,8 +85,8 @@ def _progress(ceremony: security_domain_pb2.Ceremony, clients: Clients) -> _Prog
         rows.append(
             _Officer(name, entry.thumbprint, submitted, clients.command(*_COMMAND, "submit-share", *files))
         )
-    purpose = ceremony_progress.purpose(ceremony).replace("_", " ")
-    stage = ceremony_progress.stage(ceremony)
+    purpose = ceremonies.purpose(ceremony).replace("_", " ")
+    stage = ceremonies.stage(ceremony)
     title = "unlock" if purpose == "recovery" and not ceremony.new_pool else purpose
     compared = {
         "Exchange key": ceremony.exchange_public_key,
@@ -113,9 +108,9 @@ def _show(visit: Visit) -> Response:
     pool = visit.pool(ADMINISTRATOR, _POLL_SECONDS)
     rows = read_status_rows(pool, pool.connection)
     ready = ready_for_queries(rows)
-    if not ready and has_lost_all_leases(rows):
+    if not ready and any(row.state == "SERVING" for row in rows):
         raise NotFresh("no partition has a lease")
-    found = ceremony_progress.active_ceremonies(pool, ready)
+    found = ceremonies.active_ceremonies(pool, ready)
     if sum(isinstance(each, str) for each in found.values()) == len(ready):
         pool.get_ceremony(ready[0] if ready else 0)  # raises the error that the page shows
     active = [each for each in found.values() if not isinstance(each, str) and not each.complete]

@@ -9,15 +9,17 @@ from typing import Final
 
 from starlette.responses import Response
 
-from hsm_pool.status.diagnosis import repair_commands
 from hsm_pool.console import processes, timeline
 from hsm_pool.console.forms import Action, Done, Field, Form, Values
 from hsm_pool.console.visit import Page, Visit, valid_number
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.provisioning.pool_firmware import repository_of
 from hsm_pool.partition.firmware.image import VERSION_MAX
+from hsm_pool.status.findings import EFFECTS, Code, steps_of
 
 _EVENTS_SHOWN: Final = 7
+_FOR_OFFICERS: Final = frozenset({Code.NOT_ACTIVATED, Code.CEREMONY_IN_PROGRESS})
+"""The page of ceremonies shows these."""
 _SIGNALS: Final = {
     "Kill": ("KILL", "Killed", "The process ends at once, and its node agent restarts it."),
     "Pause": ("STOP", "Paused", "The process stops responding until you resume it."),
@@ -33,6 +35,7 @@ def overview(visit: Visit) -> Response:
     if sample.problem:
         return visit.render("problem.html", sample.problem.status, problem=sample.problem)
     newest = sorted(events, key=lambda event: event.at)[::-1][:_EVENTS_SHOWN]
+    findings = [finding for finding in sample.findings if finding.code not in _FOR_OFFICERS]
     return visit.render(
         "overview.html",
         sample=sample,
@@ -40,7 +43,11 @@ def overview(visit: Visit) -> Response:
         states=[node.state for node in sample.nodes],
         timeline=timeline.draw(samples, events),
         events=[(time.strftime("%H:%M:%S", time.gmtime(event.at)), event) for event in newest],
-        repairs=list(repair_commands([node.status for node in sample.nodes])),
+        findings=findings,
+        effects=[
+            EFFECTS[each] for each in dict.fromkeys(each.effect for each in findings) if each in EFFECTS
+        ],
+        steps=steps_of(findings),
     )
 
 

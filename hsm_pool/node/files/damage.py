@@ -65,21 +65,30 @@ class Damage(NamedTuple):
         return f"{self.path} is {self.problem}"
 
     @property
-    def remedy(self) -> str:
-        """One hint or command per line."""
+    def advice(self) -> str:
+        """The part of the remedy that has no command."""
         if self.is_reissued:
             return "restart the pool to reissue the file"
-        if self.recovery is Recovery.REBUILT:
-            return f"mhsm-fabric replace {table.node_of(self.name)}"
         restore = "restore the file from a copy, with its owner and mode (cp -a)"
         if self.error:
             return f"correct the error, or {restore}"
-        if self.kind.loss:
-            command = f"mhsm up --accept-loss {shlex.quote(str(self.path))}"
-            return f"{restore}\nwithout a copy, this command {self.kind.loss}:\n{command}"
-        if self.kind.otherwise:
-            return f"{restore}\nwithout a copy, {self.kind.otherwise}"
+        if self.kind.otherwise and not self.kind.loss:
+            return f"{restore}; without a copy, {self.kind.otherwise}"
         return restore
+
+    @property
+    def can_be_given_up(self) -> bool:
+        return bool(self.kind.loss) and not (self.is_reissued or self.error)
+
+    @property
+    def remedy(self) -> str:
+        """One hint or command per line."""
+        if self.recovery is Recovery.REBUILT:
+            return f"mhsm-fabric replace {table.node_of(self.name)}"
+        if self.can_be_given_up:
+            command = f"mhsm up --accept-loss {shlex.quote(str(self.path))}"
+            return f"{self.advice}\nwithout a copy, this command {self.kind.loss}:\n{command}"
+        return self.advice
 
 
 def describe(found: list[Damage]) -> str:

@@ -177,7 +177,16 @@ def _verify_manifest(fields: dict[str, Any], pool_id: str, key_of: KeyOf, form: 
     unsigned = {name: value for name, value in fields.items() if name != "mac"}
     authentic = hmac.compare_digest(_mac(backup_private_key, unsigned), decode(fields["mac"]))
     stated = (fields["format"], fields["security_domain_pool_id"], fields["generation"])
-    if not authentic or stated != (form, domain.pool_id, domain.generation):
+    if stated != (form, domain.pool_id, domain.generation):
+        raise InvalidFile(_REFUSED)
+    if not authentic and key_of(domain.generation + 1) is not None:
+        # Only the current key can be compared with its security domain, so the pool cannot tell which.
+        raise BackupRefused(
+            f"this pool cannot verify the backup of the earlier generation {domain.generation}: either the "
+            "backup was changed, or release 1.4 replaced the pool's key of that generation. In that case, a "
+            "recovery with that generation's security-domain file restores it"
+        )
+    if not authentic:
         raise InvalidFile(_REFUSED)
     backup_id, parts, checkpoints = fields["backup_id"], fields["parts"], fields["audit_checkpoints"]
     if not all(isinstance(text, str) for text in checkpoints):

@@ -199,6 +199,11 @@ class PartitionCollector:
             "1 while the partition needs no lease because the pool is idle or just waking up, otherwise 0.",
             float(replica is not None and not lease and replica.lease.is_available()),
         )
+        yield _gauge(
+            "mhsm_clock_disputed",
+            "1 while the partition rejects writes and bearer tokens, because its peers contradict its clock.",
+            replica is not None and replica.clock.is_disputed(),
+        )
         snapshot = replica.snapshot if replica else None
         sequence = snapshot.head.sequence if snapshot else 0
         yield _gauge("mhsm_applied_sequence", "Sequence number of the last applied transaction.", sequence)

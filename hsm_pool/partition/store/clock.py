@@ -61,6 +61,11 @@ class PoolClock:
         offset = self._trust.confirmed_offset
         return None if offset is None else round(1000 * offset)
 
+    @property
+    def is_unconfirmed(self) -> bool:
+        """Whether the wait for a peer's confirmation, which follows a start, has ended without one."""
+        return self._confirmed_offset is None and boot_time() >= self._expects_peers_until
+
     def object_time_ms(self, deadline: Deadline = _NO_DEADLINE) -> int:
         """Return the time against which a key's nbf and exp are checked, or raise NotFresh."""
         if self._await_confirmation(deadline) is None:
@@ -86,7 +91,7 @@ class PoolClock:
 
     def check_undisputed(self) -> None:
         """Raise NotFresh if the local clock may be the wrong one of several that disagree."""
-        if self._is_disputed():
+        if self.is_disputed():
             raise NotFresh(_UNCONFIRMED)
 
     def agreed_time_ms(self) -> int | None:
@@ -110,7 +115,7 @@ class PoolClock:
 
     def is_off(self) -> bool:
         """Return whether the local clock is far from the median, or jumped away from the only other one."""
-        return self._is_outvoted() or (self._trust.confirmed_offset is not None and self._is_disputed())
+        return self._is_outvoted() or (self._trust.confirmed_offset is not None and self.is_disputed())
 
     def observe_renewal(self, index: int, wall_time_ms: int) -> None:
         """Record a renewal's timestamp, and advance the pool time as far as a confirmed clock supports."""
@@ -155,7 +160,7 @@ class PoolClock:
     def _own_offset(self) -> float:
         return self.wall_time_ms() / 1000 - boot_time()
 
-    def _is_disputed(self) -> bool:
+    def is_disputed(self) -> bool:
         if self._trust.trusts(self._own_offset()):
             return False
         with self._monitor:

@@ -182,7 +182,7 @@ def test_up_reports_a_partition_that_cannot_serve_after_an_unlock(
 def test_a_running_pool_needs_only_the_identity_files_of_a_lost_node(
     pool: RunningPool, tmp_path: Path
 ) -> None:
-    """Follows "A lost disk" in docs/guides/operating/trouble.md."""
+    """Follows DISK_LOST in docs/guides/operating/trouble.md."""
     pool.await_states(["SERVING"] * 3)
     node = Path(pool.connection.partitions[LOST].data_directory)
     identity = ("pki", "platform", "owner", "node.json", "partition.json")

@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import json
 import re
-import shutil
 
 import pytest
 
-from tests.support.fabric_access import replace_now
-from tests.support.loopback_machines import ALL, LoopbackMachines, copy
-from tests.support.running_pool import mhsm, until
+from tests.support.loopback_machines import ALL, LoopbackMachines
+from tests.support.running_pool import until
 
 pytestmark = [pytest.mark.pool, pytest.mark.full, pytest.mark.timeout(900)]
 
@@ -24,14 +22,7 @@ def test_the_newest_of_three_images_is_chosen_with_one_command(tmp_path, is_runn
         machines.create()
         machines.up(*ALL)
         machines.activate()
-        for index in ALL:
-            machines.use(f"mhsm key create before-{index} --type EC --curve P-256")
-            take_image(machines, index, is_running=is_running)
-            for witness in set(ALL) - {index}:
-                machines.await_witness(index, witness, tmp_path / f"image-{index}")
-        machines.power_off(*ALL)
-        for index in ALL:
-            copy(tmp_path / f"image-{index}", machines.directory(index))
+        machines.restore_staggered_images(is_running=is_running)
         machines.boot(*first_to_start)
         if len(first_to_start) > 1:  # the newer of the two is trusted until the newest arrives
             until(lambda: machines.node(1).process_ids["store_member"], 60, "member 1 starts")
@@ -56,40 +47,3 @@ def test_the_newest_of_three_images_is_chosen_with_one_command(tmp_path, is_runn
         for index in ALL:
             with machines.client(index) as client:
                 assert len(list(client.list_keys())) == len(ALL)
-
-
-def take_image(machines, index, *, is_running):
-    image = machines.home / f"image-{index}"
-    if not is_running:
-        machines.run(f"mhsm down --data-dir {machines.directory(index)}")
-        copy(machines.directory(index), image)
-        machines.up(index)
-    else:
-        with machines.frozen(index):
-            copy(machines.directory(index), image)
-    machines.await_states("SERVING")
-
-
-def test_a_copy_of_a_running_pool_on_one_machine_is_repaired(make_pool, tmp_path):
-    pool = make_pool(attended=False)
-    at = ("--data-dir", str(pool.directory))
-    mhsm("up", "--activate", *at)
-    mhsm("key", "create", "before", "--type", "EC", "--curve", "P-256", *at)
-    for index in ALL:
-        with pool.paused(index, "partition", "store_member"):  # keeps the files from changing
-            for name in ("partition", "store"):
-                copy(pool.directory / f"nodes/{index}/{name}", tmp_path / f"{index}-{name}")
-    mhsm("key", "create", "during", "--type", "EC", "--curve", "P-256", *at)
-    pool.await_states(["SERVING"] * 3)
-    pool.down()
-    shutil.rmtree(tmp_path / "2-partition")  # the copy reached these files last
-    for saved in tmp_path.glob("[012]-*"):
-        copy(saved, pool.directory / "nodes" / saved.name.replace("-", "/"))
-    mhsm("up", *at, check=False)
-
-    pool.await_states(["SERVING", "SERVING", "QUARANTINED"])
-    until(lambda: "next: mhsm-fabric replace 2" in mhsm("status", *at, check=False).stderr, 30, "the advice")
-    assert "loss of the changes that only partition 2 has seen" in mhsm("status", *at, check=False).stderr
-    replace_now(pool, 2, "--yes")
-    pool.await_states(["SERVING"] * 3, seconds=120)
-    mhsm("key", "show", "before", *at)

@@ -106,7 +106,8 @@ def test_no_write_is_lost_and_the_printed_remedies_repair_the_pool(after_power_c
             status = machines.status()
             assert f"that of partition {first + second - lost} is the newest" in status.stdout
             assert f"partition {last} does not respond, and may have the only copy" in status.stdout
-            assert status.stderr == f"hint: start the machine of partition {last}, and keep its disk\n"
+            assert f"start the machine of partition {last}, and keep its disk" in status.stderr
+            assert "mhsm-fabric" not in status.stderr
         machines.up(last)
         await_rejection(machines, lost)
         commands = machines.follow_remedies()
@@ -166,9 +167,8 @@ def test_an_image_that_only_an_absent_machine_can_detect_is_rejected_when_it_ret
         until(lambda: machines.rows()[newest]["ahead_of_store"], 60, "the partitions disagree")
         status = machines.status()
         assert f"partition {newest} has applied the newest data" in status.stdout
-        assert [line for line in status.stderr.splitlines() if line.startswith("next:")] == [
-            "next: mhsm help machines"
-        ]
+        assert "next: mhsm help machines" in status.stderr
+        assert "mhsm-fabric" not in status.stderr
 
         machines.power_off(*ALL)
         copy(tmp_path / "image", machines.directory(lost))

@@ -13,13 +13,13 @@ from contextlib import suppress
 import pytest
 from shamir_mnemonic.wordlist import WORDLIST
 
-from hsm_pool.status.causes import cause_of
 from hsm_pool.client import calls
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import AvailabilityError, KeyNotUsable, MHSMError, ShareRefused
 from hsm_pool.partition.core.model import object_name
 from hsm_pool.partition.services.pipeline.error_translation import to_typed_error
 from hsm_pool.partition.store.sealing import PoolKeys, Tampered, open_record, seal_record
+from hsm_pool.status.causes import cause_of
 from hsm_pool.tools.chaos.checkers.secrets import Scanner, files_under
 from mhsm.keys.v1 import keys_pb2
 from security_domain import container, shares

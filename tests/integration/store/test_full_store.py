@@ -15,7 +15,6 @@ from pathlib import Path
 import grpc
 import pytest
 
-from hsm_pool.status.diagnosis import _STORE_FULL
 from hsm_pool.cli.pool.pool_start import PoolStart
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError, StoreFull
@@ -156,7 +155,9 @@ def test_a_write_flood_is_rejected_without_stopping_the_pool(
         thread.start()
     try:
         shown = ("status", "--data-dir", str(small.directory))
-        until(lambda: _STORE_FULL in mhsm(*shown, check=False).stdout, 120, "the status says so")
+        until(
+            lambda: "the store is nearly full" in mhsm(*shown, check=False).stdout, 120, "the status says so"
+        )
         with small.client() as client:
             client.sign("keys/steady", "ES256", bytes(32))
             assert client.get_key("keys/other").name

@@ -9,15 +9,16 @@ from contextlib import closing
 import pytest
 from click.testing import CliRunner
 
-from hsm_pool.cli.pool import outage, status_command
-from hsm_pool.status.partitions import PartitionStatus
+from hsm_pool.cli.pool import status_command
 from hsm_pool.cli.pool.start_readiness import Readiness
-from hsm_pool.status.causes import cause_of
 from hsm_pool.client import calls
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.fault_cause import FaultCause
 from hsm_pool.common.member_health import MemberHealth
 from hsm_pool.partition.runtime.health_checks import HealthChecks
+from hsm_pool.status import firmware, inspection
+from hsm_pool.status.causes import cause_of
+from hsm_pool.status.rows import PartitionStatus
 from mhsm.pool.v1 import pool_pb2
 
 pytestmark = pytest.mark.exhaustive
@@ -49,8 +50,8 @@ def status(api_pool, monkeypatch):
     ("responses", "exit_code", "permanent", "shown", "hidden"),
     [
         ([QUARANTINED] * 3, 5, True, ["mhsm help recovery"], ["--watch", "fabric replace"]),
-        ([LOADING] * 3, 5, False, ["--watch", "mhsm help recovery"], []),
-        ([FAULTY] * 3, 5, False, ["run the remedy", "mhsm help recovery"], ["--watch"]),
+        ([LOADING] * 3, 5, False, ["--watch"], ["mhsm help recovery"]),
+        ([FAULTY] * 3, 5, False, ["run the remedy"], ["--watch", "mhsm help recovery"]),
         ([QUARANTINED, QUARANTINED, reporting("DRAINED")], 5, False, ["resume 2"], ["--watch"]),
         (
             [QUARANTINED, QUARANTINED, SERVING],
@@ -75,9 +76,12 @@ def test_the_status_names_the_way_back(status, responses, exit_code, permanent, 
     result = status(responses)
     assert result.exit_code == exit_code
     assert [text for text in shown + hidden if text in result.output] == shown
+    commands = re.findall(r"(?m)^next: (.*)", result.output)
     result = status(responses, "--json")
     assert result.exit_code == exit_code
-    assert json.loads(result.stdout).get("outage", {}).get("permanent") is permanent
+    outage = json.loads(result.stdout).get("outage", {})
+    assert outage.get("permanent") is permanent
+    assert outage.get("next", commands) == commands
 
 
 @pytest.mark.parametrize(
@@ -108,18 +112,18 @@ def test_a_start_waits_until_it_is_known_whether_the_pool_serves(
     [
         ([SERVING, SERVING, STOPPED], [0, 0, 1], ["fabric rollback"]),
         ([SERVING, SERVING, STOPPED], [2, 2, 1], ["fabric patch"]),
-        ([SERVING, STOPPED, STOPPED], [0, 1, 1], ["fabric patch", "backup create", "help recovery"]),
-        ([STOPPED] * 3, [1, 1, 1], ["fabric patch", "help recovery"]),
+        ([SERVING, STOPPED, STOPPED], [0, 1, 1], ["fabric patch", "backup create"]),
+        ([STOPPED] * 3, [1, 1, 1], ["fabric patch"]),
         ([SERVING, SERVING, UNREADABLE], [0, 0, 1], ["fabric rollback", "backup create"]),
         ([SERVING, UNREADABLE, UNREADABLE], [0, 1, 1], ["fabric patch", "backup create"]),
-        ([SERVING, UNREADABLE, reporting("DRAINED")], [0, 0, 1], ["backup create"]),
+        ([SERVING, UNREADABLE, reporting("DRAINED")], [0, 0, 1], ["fabric resume", "backup create"]),
         ([UNREADABLE] * 3, [0, 0, 1], ["backup create"]),
     ],
 )
 def test_other_firmware_is_the_first_remedy_for_a_decoder_bug(
     status, monkeypatch, responses, versions, advice
 ):
-    monkeypatch.setattr(outage, "_active_versions", lambda _: dict(enumerate(versions)))
+    monkeypatch.setattr(firmware, "read", lambda _: firmware.Firmware(dict(enumerate(versions))))
     assert re.findall(r"mhsm[ -](fabric \w+|backup create|help recovery)", status(responses).output) == advice
 
 
@@ -133,13 +137,14 @@ def test_a_dead_etcd_member_lowers_the_tolerance_but_not_the_exit_code(status, m
     assert "etcd members: 0 healthy, 1 unreachable, 2 healthy" in result.output
 
 
-@pytest.mark.parametrize(("cause", "suggests_recovery"), [("WRONG_NAME", False), ("REFUSED", True)])
-def test_a_wrong_name_is_no_reason_for_a_recovery(status, monkeypatch, cause, suggests_recovery):
+@pytest.mark.parametrize(("cause", "verdict"), [("WRONG_NAME", "be reached from here"), ("REFUSED", "serve")])
+def test_silent_partitions_are_no_reason_for_a_recovery(status, monkeypatch, cause, verdict):
     rows = [PartitionStatus(index, cause=cause) for index in range(3)]
-    monkeypatch.setattr(status_command, "read_status_rows", lambda *_: rows)
+    monkeypatch.setattr(inspection, "read_status_rows", lambda *_: rows)
     result = status([])
     assert result.exit_code == 5
-    assert ("mhsm help recovery" in result.output) is suggests_recovery
+    assert f"no partition can {verdict}" in result.output
+    assert "mhsm help recovery" not in result.output
 
 
 def test_a_remedy_for_two_problems_is_printed_once(status):

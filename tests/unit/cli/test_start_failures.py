@@ -16,6 +16,7 @@ from hsm_pool.cli.pool import pool_start, start_failures
 from hsm_pool.cli.pool.pool_start import NotStarted
 from hsm_pool.client.connection import load_connection
 from hsm_pool.node.provisioning import ports
+from hsm_pool.status import process_failures
 from tests.unit.client.protocol_server import Servers
 
 _LISTENS = """
@@ -78,14 +79,14 @@ def test_a_port_in_time_wait_counts_as_free() -> None:
 def test_the_last_error_is_extracted_from_a_log(tmp_path: Path, lines: list[str], message: str) -> None:
     log = tmp_path / "a.log"
     log.write_text("\n".join(lines))
-    assert start_failures.last_error(log) == message
-    assert start_failures.last_error(log, begin=log.stat().st_size) == ""
+    assert process_failures.last_error(log) == message
+    assert process_failures.last_error(log, begin=log.stat().st_size) == ""
 
 
 def test_a_missing_or_special_log_file_yields_no_error_text(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "a.log")
     (tmp_path / "b.log").symlink_to("/etc/passwd")
-    assert [start_failures.last_error(tmp_path / name) for name in ("a.log", "b.log", "c.log")] == [""] * 3
+    assert [process_failures.last_error(tmp_path / name) for name in ("a.log", "b.log", "c.log")] == [""] * 3
 
 
 def test_a_crash_looping_process_is_named_with_its_reason(tmp_path: Path) -> None:
@@ -101,17 +102,17 @@ def test_a_crash_looping_process_is_named_with_its_reason(tmp_path: Path) -> Non
             for entry in servers.connection.partitions
         ]
         connection = replace(servers.connection, partitions=tuple(entries))
-        assert start_failures.process_failure(connection) == (
+        assert process_failures.process_failure(connection) == (
             f"partition 2: its store member does not stay up: no room ({tmp_path}/store.log)"
         )
         (tmp_path / "store.1.log").unlink()
         warning = {"level": "warning", "event": "cannot start process", "reason": "denied", "file": "etcd"}
         (tmp_path / "node-agent-2.log").write_text(json.dumps(warning))
-        assert start_failures.process_failure(connection).endswith(
+        assert process_failures.process_failure(connection).endswith(
             f"cannot start process: denied: etcd ({tmp_path}/node-agent-2.log)"
         )
         servers.write_connection_file()
-        assert start_failures.process_failure(load_connection(tmp_path)) is None
+        assert process_failures.process_failure(load_connection(tmp_path)) is None
     finally:
         servers.stop()
 

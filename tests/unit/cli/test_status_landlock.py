@@ -8,8 +8,8 @@ from types import SimpleNamespace
 import pytest
 
 from hsm_pool.cli.pool.hardening_status import why_no_landlock
-from hsm_pool.status.partitions import PartitionStatus
 from hsm_pool.partition.sandbox import landlock
+from hsm_pool.status.rows import PartitionStatus
 
 
 @pytest.mark.parametrize(

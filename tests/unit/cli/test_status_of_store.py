@@ -1,14 +1,15 @@
-"""mhsm status shows the etcd version, warns if it may lose data, and says how to resume a paused process."""
+"""mhsm status shows the etcd version, warns if it may lose data, and finds a paused process."""
 
 from __future__ import annotations
 
 import os
 import signal
 import subprocess
+from types import SimpleNamespace
 
-from hsm_pool.status.diagnosis import next_steps, outage_lines, partition_lines
-from hsm_pool.status.partitions import PartitionStatus
 from hsm_pool.cli.pool.status_command import store_lines
+from hsm_pool.status.inspection import paused_processes
+from hsm_pool.status.rows import PartitionStatus
 
 
 def test_each_running_etcd_version_is_listed_once_with_its_warning() -> None:
@@ -19,25 +20,20 @@ def test_each_running_etcd_version_is_listed_once_with_its_warning() -> None:
     assert supported == "store: etcd 3.6.10"
 
 
-def test_a_paused_process_gets_the_command_that_resumes_it() -> None:
+def test_a_paused_process_is_found_with_its_node() -> None:
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:
-        row = PartitionStatus(1, {"partition": process.pid, "store_member": process.pid})
-        running = list(next_steps([row], {}))
+        entry = SimpleNamespace(
+            index=1, is_here=True, process_ids={"partition": process.pid, "store_member": None}
+        )
+        connection = SimpleNamespace(
+            partitions=[entry], supervisor_process_id=process.pid, fabric_controller={}, token_issuer=None
+        )
+        running = list(paused_processes(connection))
         process.send_signal(signal.SIGSTOP)
         os.waitpid(process.pid, os.WUNTRACED)
         try:
-            paused = list(next_steps([row], {}))
-            assert list(partition_lines(row)) == ["its process is paused", "its store member is paused"]
+            paused = list(paused_processes(connection))
         finally:
             process.kill()
     assert running == []
-    assert paused == ["mhsm kill 1 --signal CONT", "mhsm kill 1 --what store --signal CONT"]
-
-
-def test_an_outage_is_explained_only_if_no_serving_partition_has_a_lease() -> None:
-    stale = PartitionStatus(0, state="SERVING", fresh=False)
-    locked = PartitionStatus(1, state="LOCKED", fresh=False)
-    fresh = PartitionStatus(2, state="SERVING", fresh=True)
-    assert "two working store members" in next(outage_lines([stale, locked]))
-    assert list(outage_lines([stale, fresh])) == []
-    assert list(outage_lines([locked])) == []
+    assert paused == [("partition", 1, process.pid), ("supervisor", 1, process.pid)]

@@ -10,11 +10,15 @@ import pytest
 from rich.console import Console
 
 from hsm_pool.cli.common.runner import failure_of
-from hsm_pool.status.diagnosis import annotate_activation, crash_loop_lines, next_steps, repair_commands
-from hsm_pool.status.partitions import PartitionStatus, read_status_rows
 from hsm_pool.cli.pool.status_command import COLUMNS, table
 from hsm_pool.client.errors import PoolUnreachable
 from hsm_pool.errors import Cause, NotActivated
+from hsm_pool.status.diagnosis import diagnose
+from hsm_pool.status.findings import steps_of
+from hsm_pool.status.inspection import annotate_activation
+from hsm_pool.status.observations import Observations
+from hsm_pool.status.partitions import read_status_rows
+from hsm_pool.status.rows import PartitionStatus
 from mhsm.enclave.v1 import enclave_pb2
 from mhsm.pool.v1 import pool_pb2
 from mhsm.security_domain.v1 import security_domain_pb2
@@ -106,11 +110,11 @@ def test_an_unreachable_partition_has_null_fields() -> None:
 
 def test_a_crash_looping_process_is_named_with_its_log() -> None:
     """One exit may be a kill; after two in a row, the reason is in the log."""
-    (row, *_) = status_rows()
-    row.failures = {"node_agent": 0, "partition": 1, "store_member": 4}
-    (line,) = crash_loop_lines(row)
+    found = status_rows()
+    found[0].failures = {"node_agent": 0, "partition": 1, "store_member": 4}
+    (line,) = (each.message for each in diagnose(Observations(found)) if each.code == "PROCESS_FAILING")
     assert line.startswith(
-        "its store member does not stay up: ended 4 times in a row; nodes/0/logs/store.log"
+        "partition 0: its store member does not stay up: ended 4 times in a row; nodes/0/logs/store.log"
     )
 
 
@@ -136,19 +140,15 @@ QUARANTINED = enclave_pb2.PARTITION_STATE_QUARANTINED
 def test_replace_is_suggested_only_when_nothing_else_helps(of_two: dict[str, Any], helps: bool) -> None:
     """Two others serve, so neither officers nor an impossible resume are suggested."""
     found = status_rows(**of_two)
-    assert list(repair_commands(found)) == (["mhsm-fabric replace 2"] if helps else [])
+    assert replaces_without_loss(found) is helps
     assert [row.half_replaced for row in found] == [False, False, "half_replaced" in of_two]
     found[0].state = "HEALING"
-    assert list(repair_commands(found)) == [], "it would be refused"
+    assert not replaces_without_loss(found), "it would be refused"
 
 
-def test_resuming_a_drained_partition_is_suggested_to_unlock_the_others() -> None:
-    """It holds the keys and shares them once it is resumed, so no officer is needed."""
-    found = status_rows(state=LOCKED)
-    for state, command in (("DRAINED", "mhsm-fabric resume 0"), ("LOCKED", "mhsm security-domain init-")):
-        found[0].state, found[1].state = state, "LOCKED"
-        (line,) = next_steps(found, {})
-        assert command in line
+def replaces_without_loss(found: list[PartitionStatus]) -> bool:
+    steps = steps_of(diagnose(Observations(found)))
+    return any(step.command == ("mhsm-fabric", "replace", "2") and not step.discards_data for step in steps)
 
 
 @pytest.mark.parametrize("width", [24, 40, 60, 79, 80, 100, 120, 160])
@@ -174,11 +174,11 @@ def test_status_distinguishes_an_activation_in_progress_from_no_download() -> No
         PartitionStatus(0, state=state, reason="as it was")
         for state in ("PROVISIONED", "PROVISIONED", "HEALING")
     ]
-    annotate_activation(shown, [begun, "partition 2 did not answer"])
+    annotate_activation(shown, {0: begun})
     waits = "the security domain is downloaded; waits for 1 more share"
     assert [row.reason for row in shown] == [waits, waits, "as it was"]
     begun.purpose = security_domain_pb2.CEREMONY_PURPOSE_RECOVERY
-    annotate_activation(shown[2:], [begun])
+    annotate_activation(shown[2:], {0: begun})
     assert shown[2].reason == "as it was"
 
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from hsm_pool.status.partitions import PartitionStatus
 from hsm_pool.console.monitor import Event, Node, Sample, Traffic, changes
 from hsm_pool.console.timeline import Span, draw
+from hsm_pool.status.rows import PartitionStatus
 
 
 def sample(at: float, state: str = "serving", start: int | None = 1, rate: float | None = None) -> Sample:

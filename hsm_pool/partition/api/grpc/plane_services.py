@@ -66,6 +66,8 @@ class PoolService:
             audit_records=status.audit_records,
             audit_lost_records=status.audit_lost_records,
             audit_failure=status.audit_failure,
+            audit_unwritable=status.audit_unwritable,
+            store_alarm=status.store_alarm,
             audit_cosignatures=status.audit_cosignatures,
             hardening=map(pool_pb2.HardeningMeasure.ValueType, status.hardening),
             ceremony_child_hardening=map(
@@ -89,6 +91,8 @@ class PoolService:
             response.clock_offset_seconds = serving.clock_offset_ms // 1000
             response.active_faults = serving.active_faults
             response.unreadable_versions = serving.unreadable_versions
+            response.clock_unconfirmed = serving.clock_unconfirmed
+            response.clock_disputed = serving.clock_disputed
         response.wall_time_ms = wall_time_ms()
         return response
 

@@ -72,11 +72,13 @@ class StoreRoom:
     in_use_bytes: int
     """Part of the file that is not free for new writes."""
     quota_bytes: int
+    alarm: bool = False
+    """Whether etcd's NOSPACE alarm is set. An external cluster's quota may be below ``quota_bytes``."""
 
     @property
     def full(self) -> bool:
         """Whether etcd is so close to its quota that client writes that add data must be rejected."""
-        return self.file_full or self.in_use_bytes >= limits.STORE_FULL_SHARE * self.quota_bytes
+        return self.alarm or self.file_full or self.in_use_bytes >= limits.STORE_FULL_SHARE * self.quota_bytes
 
     @property
     def file_full(self) -> bool:

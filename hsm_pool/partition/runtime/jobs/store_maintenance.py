@@ -103,7 +103,7 @@ class StoreMaintenance(PeriodicJob):
         return status.corrupt
 
     def _room(self, status: MemberStatus) -> StoreRoom:
-        return StoreRoom(status.size_bytes, status.in_use_bytes, self._quota_bytes)
+        return StoreRoom(status.size_bytes, status.in_use_bytes, self._quota_bytes, status.alarm)
 
     def _first_status(self) -> MemberStatus:
         """Return the status of the first member that responds.

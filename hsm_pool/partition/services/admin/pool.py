@@ -45,6 +45,8 @@ class ServingStatus:
     clock_offset_ms: int
     active_faults: int
     unreadable_versions: int
+    clock_unconfirmed: bool
+    clock_disputed: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,6 +78,8 @@ class PartitionStatus:
     the stored flag, so it reports the value from its settings file.
     """
     serving: ServingStatus | None = None
+    store_alarm: bool = False
+    audit_unwritable: bool = False
     saved_sequence: int = 0
     lost_disks: Sequence[int] = ()
     outvoted: Sequence[int] = ()
@@ -141,6 +145,8 @@ class PoolStatus:
         status = self._partition.status
         if status.runtime and status.runtime.replica.snapshot.state.get(REFILL):
             return False
+        if status.runtime and status.runtime.replica.clock.is_disputed():  # it rejects every bearer token
+            return False
         return _can_serve(status) and not starting.is_marked(pool_directory)
 
     def token_time(self) -> float:
@@ -198,6 +204,8 @@ class PoolStatus:
             ceremony_child_hardening=self._ceremonies.child_hardening,
             testing=serving.replica.snapshot.state.pool().testing if serving else partition.settings.testing,
             serving=self._serving(serving) if serving else None,
+            store_alarm=store is not None and store.alarm,
+            audit_unwritable=bool(audit.log.failure),
             saved_sequence=partition.state_directory.unverified_sequence(),
             lost_disks=[index for index, disk in disks.items() if disk.lost],
             outvoted=[disk.newest_partition for disk in disks.values() if disk.newest_partition is not None],
@@ -224,6 +232,8 @@ class PoolStatus:
             clock_offset_ms=snapshot.state.pool().clock_offset_ms,
             active_faults=sum(fault.active for fault in faults.stored(snapshot.state).faults),
             unreadable_versions=replica.unreadable.count(),
+            clock_unconfirmed=replica.clock.is_unconfirmed,
+            clock_disputed=replica.clock.is_disputed(),
         )
 
     def check_health(self) -> HealthReport:

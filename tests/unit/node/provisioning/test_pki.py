@@ -8,6 +8,7 @@ import ssl
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from cryptography import x509
@@ -16,11 +17,11 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, ObjectIdentifier
 
-from hsm_pool.cli.pool.status_command import expiry_warning, server_expiry_warning
 from hsm_pool.node.provisioning import cloud_certificates, pki
 from hsm_pool.node.provisioning.layout import NewPool, provision
 from hsm_pool.node.provisioning.pki import Authority
 from hsm_pool.node.provisioning.server_certificates import VAULT_HOSTS, renew
+from hsm_pool.status.inspection import near_expiry, read_files
 
 URI = "spiffe://0123456789abcdef/partition/1"
 PLANES = ("client", "peer", "fabric", "node")
@@ -323,10 +324,10 @@ def lasts_days(file: Path) -> int:
 def test_an_older_pool_warns_before_its_certificates_expire(tmp_path: Path) -> None:
     """A backup can be taken only while the pool still serves."""
     file = tmp_path / "client-ca.crt"
-    assert expiry_warning(file) == ""
+    assert near_expiry(file) is None
     for days, warned in ((825, False), (150, True), (1, True)):
         file.write_bytes(Authority("client plane", timedelta(days=days)).certificate_pem)
-        assert ("certificates expire on" in expiry_warning(file)) is warned
+        assert bool(near_expiry(file)) is warned
 
 
 def test_a_start_reissues_the_certificates_of_a_start_whose_clock_was_ahead(
@@ -359,4 +360,5 @@ def test_status_warns_before_a_server_certificate_expires(
     file = tmp_path / "nodes/1/pki/client.crt"
     file.parent.mkdir(parents=True)
     file.write_bytes(authority.issue(URI, server=True, validity=timedelta(days=days))[0])
-    assert ("restart the pool" in server_expiry_warning(tmp_path)) is warned
+    connection = SimpleNamespace(data_directory=tmp_path, client_ca_file=tmp_path / "absent")
+    assert bool(read_files(connection).server_expiry) is warned

@@ -302,6 +302,10 @@ class GetPartitionStatusResponse(_message.Message):
     UNREADABLE_VERSIONS_FIELD_NUMBER: _builtins.int
     WALL_TIME_MS_FIELD_NUMBER: _builtins.int
     HEALTH_FIELD_NUMBER: _builtins.int
+    STORE_ALARM_FIELD_NUMBER: _builtins.int
+    CLOCK_UNCONFIRMED_FIELD_NUMBER: _builtins.int
+    CLOCK_DISPUTED_FIELD_NUMBER: _builtins.int
+    AUDIT_UNWRITABLE_FIELD_NUMBER: _builtins.int
     pool_id: _builtins.str
     """Pool id, 32 hexadecimal digits."""
     partition_index: _builtins.int
@@ -366,6 +370,14 @@ class GetPartitionStatusResponse(_message.Message):
     """Number of unreadable versions that this partition has found, excluding those of soft-deleted objects."""
     wall_time_ms: _builtins.int
     """The clock of the partition's machine, in Unix milliseconds; 0 from releases before 1.5."""
+    store_alarm: _builtins.bool
+    """Whether etcd's NOSPACE alarm is set, which blocks all writes."""
+    clock_unconfirmed: _builtins.bool
+    """Whether the partition serves, but no peer has confirmed its clock. It then cannot check the dates of keys."""
+    clock_disputed: _builtins.bool
+    """Whether its peers contradict that clock. It then also rejects writes, lists and bearer tokens."""
+    audit_unwritable: _builtins.bool
+    """Whether audit_failure is a failure to write the log, and not one to have it cosigned."""
     @_builtins.property
     def strict_rules(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The compatibility rules that this partition enforces; empty unless the pool runs in strict mode."""
@@ -436,10 +448,14 @@ class GetPartitionStatusResponse(_message.Message):
         unreadable_versions: _builtins.int = ...,
         wall_time_ms: _builtins.int = ...,
         health: Global___HealthReport | None = ...,
+        store_alarm: _builtins.bool = ...,
+        clock_unconfirmed: _builtins.bool = ...,
+        clock_disputed: _builtins.bool = ...,
+        audit_unwritable: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_fault_cause", b"_fault_cause", "fault_cause", b"fault_cause", "health", b"health"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_fault_cause", b"_fault_cause", "accepted_shares", b"accepted_shares", "active_faults", b"active_faults", "applied_sequence", b"applied_sequence", "audit_cosignatures", b"audit_cosignatures", "audit_failure", b"audit_failure", "audit_lost_records", b"audit_lost_records", "audit_notes", b"audit_notes", "audit_records", b"audit_records", "ceremony_child_hardening", b"ceremony_child_hardening", "clock_offset_seconds", b"clock_offset_seconds", "fault_cause", b"fault_cause", "fresh", b"fresh", "half_replaced", b"half_replaced", "hardening", b"hardening", "head_digest_prefix", b"head_digest_prefix", "health", b"health", "incarnation", b"incarnation", "key_count", b"key_count", "lease_remaining_ms", b"lease_remaining_ms", "lost_disks", b"lost_disks", "outvoted", b"outvoted", "partition_index", b"partition_index", "pool_id", b"pool_id", "recovery_path", b"recovery_path", "required", b"required", "saved_sequence", b"saved_sequence", "sealing", b"sealing", "secret_memory", b"secret_memory", "state", b"state", "state_cause", b"state_cause", "state_reason", b"state_reason", "store_full", b"store_full", "store_version", b"store_version", "strict_rules", b"strict_rules", "testing", b"testing", "unreadable_versions", b"unreadable_versions", "wall_time_ms", b"wall_time_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_fault_cause", b"_fault_cause", "accepted_shares", b"accepted_shares", "active_faults", b"active_faults", "applied_sequence", b"applied_sequence", "audit_cosignatures", b"audit_cosignatures", "audit_failure", b"audit_failure", "audit_lost_records", b"audit_lost_records", "audit_notes", b"audit_notes", "audit_records", b"audit_records", "audit_unwritable", b"audit_unwritable", "ceremony_child_hardening", b"ceremony_child_hardening", "clock_disputed", b"clock_disputed", "clock_offset_seconds", b"clock_offset_seconds", "clock_unconfirmed", b"clock_unconfirmed", "fault_cause", b"fault_cause", "fresh", b"fresh", "half_replaced", b"half_replaced", "hardening", b"hardening", "head_digest_prefix", b"head_digest_prefix", "health", b"health", "incarnation", b"incarnation", "key_count", b"key_count", "lease_remaining_ms", b"lease_remaining_ms", "lost_disks", b"lost_disks", "outvoted", b"outvoted", "partition_index", b"partition_index", "pool_id", b"pool_id", "recovery_path", b"recovery_path", "required", b"required", "saved_sequence", b"saved_sequence", "sealing", b"sealing", "secret_memory", b"secret_memory", "state", b"state", "state_cause", b"state_cause", "state_reason", b"state_reason", "store_alarm", b"store_alarm", "store_full", b"store_full", "store_version", b"store_version", "strict_rules", b"strict_rules", "testing", b"testing", "unreadable_versions", b"unreadable_versions", "wall_time_ms", b"wall_time_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__fault_cause: _TypeAlias = _typing.Literal["fault_cause"]  # noqa: Y015
     _WhichOneofArgType__fault_cause: _TypeAlias = _typing.Literal["_fault_cause", b"_fault_cause"]  # noqa: Y015

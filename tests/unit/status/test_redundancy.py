@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from hsm_pool.status.partitions import PartitionStatus
 from hsm_pool.status.redundancy import assess
+from hsm_pool.status.rows import PartitionStatus
 from mhsm.pool.v1.pool_pb2 import HealthReport
 
 ALL = (0, 1, 2)

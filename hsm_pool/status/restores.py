@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.client import backup_calls
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError
+from hsm_pool.status.findings import Manual, Step, words
 from mhsm.backup.v1 import backup_pb2
 
 _FINISHED = {backup_pb2.RESTORE_PHASE_DONE, backup_pb2.RESTORE_PHASE_CANCELLED}
@@ -43,8 +43,12 @@ def status_line(state: backup_pb2.Restore) -> str:
     return f"a restore is in progress ({progress}): no key is served until it is over"
 
 
-def next_steps(state: backup_pb2.Restore, location: str = "BACKUP") -> str:
+def steps(state: backup_pb2.Restore, location: str = "BACKUP") -> tuple[Step, ...]:
     """Suggest resuming or canceling an uncommitted restore. A committed one finishes by itself."""
-    if state.phase == backup_pb2.RESTORE_PHASE_STAGING:
-        return f"mhsm backup restore --from {quote(location)}\nmhsm backup cancel"
-    return "mhsm backup status"
+    if state.phase != backup_pb2.RESTORE_PHASE_STAGING:
+        return (Step(words("mhsm backup status"), manual=Manual.WAIT),)
+    # Nothing is replaced before the commit, so a cancellation keeps the pool's keys.
+    return (
+        Step(words("mhsm backup cancel"), "to keep the pool's keys:"),
+        Step(("mhsm", "backup", "restore", "--from", location), "to replace them:", discards_data=True),
+    )

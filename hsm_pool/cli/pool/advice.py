@@ -1,0 +1,68 @@
+"""Formats the findings of a diagnosis for ``mhsm status`` and ``mhsm up``."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from hsm_pool.cli.common.suggestions import with_pool_options
+from hsm_pool.client.connection import Connection
+from hsm_pool.status.findings import EFFECTS, Step, steps_of
+from hsm_pool.status.inspection import Report
+
+
+class _Line(NamedTuple):
+    text: str
+    is_command: bool = False
+
+
+def messages(report: Report) -> Iterator[str]:
+    yield from (finding.message for finding in report.findings)
+    for effect in dict.fromkeys(finding.effect for finding in report.findings):
+        if effect in EFFECTS:
+            yield f"effect: {EFFECTS[effect]}"
+
+
+def labeled_lines(connection: Connection, report: Report) -> list[str]:
+    return [f"{'next' if line.is_command else 'hint'}: {line.text}" for line in _lines(connection, report)]
+
+
+def commands(connection: Connection, report: Report) -> list[str]:
+    return [line.text for line in _lines(connection, report) if line.is_command]
+
+
+def next_steps(connection: Connection, report: Report) -> str:
+    """Return the steps in the form that a Failure takes."""
+    return "\n".join(line.text for line in _lines(connection, report))
+
+
+def _lines(connection: Connection, report: Report) -> list[_Line]:
+    lines = (line for step in steps_of(report.findings) for line in _format(connection, step))
+    return list(dict.fromkeys(lines))
+
+
+def _format(connection: Connection, step: Step) -> Iterator[_Line]:
+    """Yield a step's lines. Only a command for this data directory gets this command's options."""
+    if step.text:
+        yield _Line(step.text)
+    if not step.command:
+        return
+    command = shlex.join(step.command)
+    if step.machine is not None and not connection.partitions[step.machine].is_here:
+        if step.command[0] == "mhsm-fabric":
+            yield _Line("run the controller's commands on the first machine, with its data directory")
+        else:
+            host = connection.partitions[step.machine].endpoint.rpartition(":")[0]
+            yield _Line(f"on machine {step.machine} ({host}):")
+        if step.command[0] == "mhsm":  # without a directory, mhsm up would create another pool
+            command += f" --data-dir DIRECTORY_OF_MACHINE_{step.machine}"
+    elif connection.is_machine_directory and _needs_a_role(step):
+        command += " --data-dir OPERATOR_DIRECTORY"
+    else:
+        command = with_pool_options(command)
+    yield _Line(command, is_command=True)
+
+
+def _needs_a_role(step: Step) -> bool:
+    return step.machine is None and step.command[0] == "mhsm" and step.command[1] not in {"status", "help"}

@@ -1,0 +1,61 @@
+"""Finds and describes the security-domain ceremonies in progress."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from concurrent.futures import ThreadPoolExecutor
+from typing import TYPE_CHECKING
+
+from hsm_pool.errors import MHSMError
+from hsm_pool.limits import PARTITIONS
+from mhsm.security_domain.v1 import security_domain_pb2
+
+if TYPE_CHECKING:
+    from hsm_pool.client.pool import Pool
+
+SUPERSEDED = "superseded by another ceremony or by rotate-kek"
+
+
+def purpose(ceremony: security_domain_pb2.Ceremony) -> str:
+    """Return the name of a ceremony's purpose, such as "activation"."""
+    name = security_domain_pb2.CeremonyPurpose.Name(ceremony.purpose)
+    return name.removeprefix("CEREMONY_PURPOSE_").lower()
+
+
+def stage(ceremony: security_domain_pb2.Ceremony) -> str:
+    """Return whose shares a share rotation waits for, or "" for other ceremonies, which have one stage."""
+    if ceremony.purpose != security_domain_pb2.CEREMONY_PURPOSE_SHARE_ROTATION:
+        return ""
+    return "new officers" if ceremony.new_file else "old quorum"
+
+
+def active_ceremonies(
+    pool: Pool, partitions: Iterable[int] = range(PARTITIONS)
+) -> dict[int, security_domain_pb2.Ceremony | str]:
+    """Return each partition's ceremony in progress, if any, or the error message if its query fails."""
+    # In parallel, because a query is retried for seconds while its partition has no lease.
+    with ThreadPoolExecutor(PARTITIONS) as threads:
+        queries = {index: threads.submit(pool.get_ceremony, index) for index in partitions}
+    ceremonies: dict[int, security_domain_pb2.Ceremony | str] = {}
+    for index, query in queries.items():
+        try:
+            ceremony = query.result()
+        except MHSMError as error:
+            ceremonies[index] = error.message
+            continue
+        if ceremony:
+            ceremonies[index] = ceremony
+    return ceremonies
+
+
+def progress(ceremony: security_domain_pb2.Ceremony) -> str:
+    parts = [purpose(ceremony).replace("_", " ")]
+    if stage(ceremony):
+        parts.append(f"stage: {stage(ceremony)}")
+    if ceremony.superseded:
+        parts.append(SUPERSEDED)
+    elif ceremony.required:
+        parts.append(f"{ceremony.accepted} of {ceremony.required} shares")
+    else:
+        parts.append("waits for a restore blob")
+    return ", ".join(parts)

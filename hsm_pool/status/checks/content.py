@@ -1,0 +1,62 @@
+"""Checks the work in progress, the stored versions and the certificates."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Final
+
+from hsm_pool.status import ceremonies, remedies, restores
+from hsm_pool.status.checks import repairs
+from hsm_pool.status.checks.partitions import decoder_steps
+from hsm_pool.status.findings import Code, Effect, Finding, Manual, Step, words
+from hsm_pool.status.observations import Observations
+
+
+def work_in_progress(observed: Observations) -> Iterator[Finding]:
+    for node, ceremony in observed.ceremonies.items():
+        message = f"partition {node}: ceremony in progress: {ceremonies.progress(ceremony)}"
+        effect = Effect.NONE if observed.serving else Effect.ALL_CALLS_FAIL
+        step = Step(words("mhsm security-domain status"), manual=Manual.OFFICERS)
+        yield Finding(Code.CEREMONY_IN_PROGRESS, message, effect, node, (step,))
+    if restore := observed.restore:
+        steps = restores.steps(restore)
+        yield Finding(
+            Code.RESTORE_IN_PROGRESS, restores.status_line(restore), Effect.SOME_CALLS_FAIL, None, steps
+        )
+
+
+def unreadable_versions(observed: Observations) -> Iterator[Finding]:
+    reporting = [row for row in observed.rows if row.unreadable_versions]
+    if not reporting:
+        return
+    count = max(row.unreadable_versions or 0 for row in reporting)
+    node = reporting[0].index if len(reporting) == 1 else None
+    versions_found = "1 unreadable version" if count == 1 else f"{count} unreadable versions"
+    message = (
+        f"at least {versions_found} of a key, secret or certificate, probably because of faulty firmware; "
+        "a full backup names them"
+    )
+    if node is not None:
+        message = f"partition {node}: {message}"
+    steps: tuple[Step, ...] = (remedies.BACK_UP, Step(words("mhsm help backup"), manual=Manual.REVIEW))
+    serving = [row for row in observed.rows if row.state == "SERVING"]
+    versions = observed.files.firmware.versions
+    serving_versions = {versions[row.index] for row in serving if row.index in versions}
+    if len({row.unreadable_versions for row in serving}) > 1 and len(serving_versions) > 1:
+        steps = (*decoder_steps(observed), *steps)
+    yield Finding(Code.UNREADABLE_VERSIONS, message, Effect.SOME_CALLS_FAIL, node, steps)
+
+
+def certificates(observed: Observations) -> Iterator[Finding]:
+    """The CAs cannot be renewed, because most of their private keys are deleted once the pool exists."""
+    if ends := observed.files.ca_expiry:
+        message = f"the pool's certificates expire on {ends} and cannot be renewed: it then stops serving"
+        steps = (replace(remedies.BACK_UP, text="stop the clients, and move to a new pool"), remedies.RECOVER)
+        yield Finding(Code.CERTIFICATES_EXPIRING, message, Effect.NONE, None, steps)
+    elif ends := observed.files.server_expiry:
+        message = f"the pool's server certificates expire on {ends}: restart the pool to renew them"
+        yield Finding(Code.CERTIFICATES_EXPIRING, message, Effect.NONE, None, repairs.restart(observed, ""))
+
+
+CHECKS: Final = (work_in_progress, unreadable_versions, certificates)

@@ -1,0 +1,140 @@
+"""Checks the store's alarms, and finds the newest data if the pool's disks are lost or disagree."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from hsm_pool.errors import Cause
+from hsm_pool.status import remedies
+from hsm_pool.status.checks import repairs
+from hsm_pool.status.checks.nodes import is_cut_off
+from hsm_pool.status.findings import Code, Effect, Finding, Manual, Step, words
+from hsm_pool.status.observations import Observations
+from hsm_pool.status.rows import PartitionStatus
+
+_LOST: Final = (
+    "the disk of its store member is lost or outdated: the member is down until the other two admit it"
+)
+_MAJORITY: Final = 2
+_DISARM: Final = (
+    Step(text="free space in the external etcd cluster, and compact its history", manual=Manual.SPACE),
+    Step(words("etcdctl defrag --cluster"), "with the cluster's endpoints and certificates:"),
+    Step(words("etcdctl alarm disarm")),
+)
+_FREE_SPACE: Final = Step(
+    words("mhsm help trouble"), "raise the quota, or delete and purge unused keys", manual=Manual.SPACE
+)
+
+
+def alarms(observed: Observations) -> Iterator[Finding]:
+    rows = observed.rows
+    if any(row.cause == Cause.STORE_CORRUPT.name for row in rows):
+        text = "find and stop the corrupt member before you disarm etcd's alarm"
+        step = Step(words("mhsm help trouble"), text, manual=Manual.REVIEW)
+        yield Finding(Code.STORE_CORRUPT, Cause.STORE_CORRUPT.value, observed.node_effect, None, (step,))
+    elif any(row.store_alarm for row in rows):
+        message = "etcd has reached its quota: its NOSPACE alarm blocks all writes, including lease renewals"
+        # The partitions disarm the alarm of their own members.
+        steps = _DISARM if observed.health.has_external_store else ()
+        effect = Effect.WRITES_FAIL if observed.serving else Effect.ALL_CALLS_FAIL
+        yield Finding(Code.STORE_ALARM, message, effect, None, steps)
+    elif any(row.store_full for row in rows):
+        message = "the store is nearly full: writes that add data are rejected"
+        yield Finding(Code.STORE_FULL, message, Effect.WRITES_FAIL, None, (_FREE_SPACE,))
+
+
+def rolled_back_store(observed: Observations) -> Iterator[Finding]:
+    ahead = [row for row in observed.rows if row.ahead_of_store]
+    if not ahead:
+        return
+    node = _newest(ahead).index
+    message = (
+        f"partition {node} has applied the newest data: "
+        "the store and any backup taken now can lack acknowledged changes"
+    )
+    steps: tuple[Step, ...] = ()
+    if observed.is_one_machine:
+        # In a copy of a running pool, the files that were copied last can be ahead of the store.
+        if repairs.others_suffice(observed, node):
+            text = (
+                "this is expected in a copy of a running pool; otherwise keep the data directory as "
+                f"evidence. To accept the loss of the changes that only partition {node} has seen:"
+            )
+            steps = (repairs.fabric(observed, f"replace {node}", text, discards_data=True),)
+    elif len(ahead) < len(observed.rows) and not _disks_to_accept(observed):
+        text = (
+            "do not replace a partition; stop each machine, copy its data directory, "
+            'and follow "If an older image has voted"'
+        )
+        steps = (Step(words("mhsm help machines"), text, manual=Manual.REVIEW),)
+    effect = Effect.STALE_DATA if observed.serving else Effect.ALL_CALLS_FAIL
+    yield Finding(Code.STORE_ROLLED_BACK, message, effect, node, steps)
+
+
+def lost_disks(observed: Observations) -> Iterator[Finding]:
+    lost = [row.index for row in observed.rows if row.store_disk_lost]
+    for node in lost:
+        message = f"partition {node}: {_LOST}"
+        yield Finding(
+            Code.DISK_LOST, message, observed.node_effect, node, repairs.replacement(observed, node)
+        )
+    if not lost or observed.serving:
+        return
+    intact = [row for row in observed.rows if not row.store_disk_lost]
+    if known := [row for row in intact if row.saved_sequence and not row.ahead_of_store]:
+        row = _newest(known)
+        message = (
+            f"of the intact disks that respond, that of partition {row.index} is the newest "
+            f"(transaction {row.saved_sequence})"
+        )
+        yield Finding(Code.DISK_LOST, message, Effect.ALL_CALLS_FAIL)
+    for row in filter(is_cut_off, intact):
+        message = f"partition {row.index} does not respond, and may have the only copy of the newest data"
+        yield Finding(Code.DISK_LOST, message, Effect.ALL_CALLS_FAIL, row.index)
+
+
+def lost_majority(observed: Observations) -> Iterator[Finding]:
+    rows = observed.rows
+    lost = [row for row in rows if row.store_disk_lost]
+    named = ", ".join(str(row.index) for row in lost)
+    if outdated := _disks_to_accept(observed):
+        message = f"the disks of partitions {named} are outdated, so etcd has no majority"
+        steps = tuple(step for node in outdated for step in _accept_loss(node))
+        yield Finding(Code.DISKS_OUTDATED, message, Effect.ALL_CALLS_FAIL, outdated[0], steps)
+    elif len(lost) >= _MAJORITY and not observed.serving:
+        # An outdated disk that does not respond, or is about to, would complete a majority.
+        if observed.is_one_machine or all(row.responds for row in lost):
+            message = f"the disks of partitions {named} are lost, so the pool cannot be repaired"
+            yield Finding(Code.POOL_LOST, message, Effect.ALL_CALLS_FAIL, None, (remedies.RECOVER,))
+    elif all(row.has_bad_data for row in rows):
+        message = "all partitions are quarantined, which neither a restart nor a replacement repairs"
+        yield Finding(Code.POOL_LOST, message, Effect.ALL_CALLS_FAIL, None, (remedies.RECOVER,))
+
+
+def _disks_to_accept(observed: Observations) -> list[int]:
+    """If three machines lack an intact majority, return the newest outdated disks that would complete one."""
+    missing = _MAJORITY - sum(not row.store_disk_lost for row in observed.rows)
+    outdated = [row for row in observed.rows if row.store_disk_lost and row.saved_sequence]
+    if observed.is_one_machine or observed.serving or not 0 < missing <= len(outdated):
+        return []
+    outdated.sort(key=lambda row: row.saved_sequence or 0, reverse=True)
+    return [row.index for row in outdated[:missing]]
+
+
+def _accept_loss(node: int) -> tuple[Step, ...]:
+    text = (
+        f"keep a copy of each machine's data directory, and let the older disk of machine {node} vote again; "
+        "changes that no voting disk has are then lost:"
+    )
+    return (
+        Step(words("mhsm down"), text, node, discards_data=True),
+        Step(words(f"mhsm up --accept-loss nodes/{node}/store"), machine=node, discards_data=True),
+    )
+
+
+def _newest(rows: Sequence[PartitionStatus]) -> PartitionStatus:
+    return max(rows, key=lambda row: row.saved_sequence or 0)
+
+
+CHECKS: Final = (alarms, rolled_back_store, lost_disks, lost_majority)

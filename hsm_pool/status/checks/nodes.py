@@ -1,0 +1,264 @@
+"""Checks the processes, files, networks and clocks on which the partitions depend."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+from typing import Final
+
+from hsm_pool.common.member_health import MemberHealth
+from hsm_pool.common.probes import ConnectionFault
+from hsm_pool.node.files import damage, table
+from hsm_pool.status.checks import repairs
+from hsm_pool.status.findings import Code, Effect, Finding, Manual, Step, words
+from hsm_pool.status.observations import Observations
+from hsm_pool.status.process_failures import FAILURES_SHOWN, PROCESSES
+from hsm_pool.status.redundancy import CONTROLLER_SILENT_SECONDS_MAX, Problem
+from hsm_pool.status.rows import PROXIED, PartitionStatus
+
+_KILL_OPTIONS: Final = {"partition": "", "store_member": "--what store", "node_agent": "--what agent"}
+_SHARED_PROCESSES: Final = {
+    "supervisor": ("the supervisor is paused, so it restarts no process", Effect.LESS_REDUNDANCY),
+    "fabric_controller": ("the fabric controller is paused", Effect.LESS_REDUNDANCY),
+    "token_issuer": ("the token issuer is paused, so Azure programs cannot sign in", Effect.SIGN_IN_FAILS),
+}
+_OPEN_PORT: Final = Step(
+    words("mhsm help machines"), "open the port, or fix the name or the route", manual=Manual.NETWORK
+)
+_SYNCHRONIZE: Final = Step(text="synchronize the clocks with NTP", manual=Manual.CLOCK)
+_READ_LOG: Final = Step(text="fix the cause that the log names; the process restarts", manual=Manual.REVIEW)
+_NOT_LISTENING: Final = frozenset({"", ConnectionFault.REFUSED.name, ConnectionFault.SLOW.name})
+"""The causes with which a partition's own process is at fault, and not the way to it."""
+
+
+def paused_processes(observed: Observations) -> Iterator[Finding]:
+    for name, node, process_id in observed.paused:
+        if name in _KILL_OPTIONS:
+            message = f"partition {node}: its {PROCESSES[name][0]} is paused"
+            yield Finding(
+                Code.PROCESS_PAUSED, message, observed.node_effect, node, _resume(observed, name, node)
+            )
+        else:
+            message, effect = _SHARED_PROCESSES[name]
+            step = Step(words(f"kill -CONT {process_id}"), machine=observed.machine_of(node))
+            yield Finding(Code.PROCESS_PAUSED, message, effect, observed.machine_of(node), (step,))
+    for problem in _problems(observed, "node_agent", "supervisor"):
+        node = problem.index
+        if not observed.rows[node].is_here:
+            steps: tuple[Step, ...] = (repairs.status_on(node),)
+            if problem.component == "node_agent":
+                steps = _resume(observed, "node_agent", node)
+            yield Finding(Code.PROCESS_PAUSED, problem.message, observed.node_effect, node, steps)
+
+
+def _resume(observed: Observations, name: str, node: int) -> tuple[Step, ...]:
+    command = words(f"mhsm kill {node} {_KILL_OPTIONS[name]} --signal CONT")
+    return (Step(command, machine=observed.machine_of(node)),)
+
+
+def controller(observed: Observations) -> Iterator[Finding]:
+    seconds = observed.controller_silent_seconds or 0
+    is_hung = seconds > CONTROLLER_SILENT_SECONDS_MAX
+    first = observed.rows[0]
+    if is_hung:
+        message = f"fabric controller: no status for {seconds} s: it is stopped or hung"
+        steps: tuple[Step, ...] = ()
+        if observed.controller_process_id and not observed.is_paused("fabric_controller", 0):
+            command = words(f"kill -KILL {observed.controller_process_id}")
+            steps = (Step(command, "the supervisor then restarts it", observed.machine_of(0)),)
+        yield Finding(Code.CONTROLLER_SILENT, message, Effect.LESS_REDUNDANCY, None, steps)
+    for problem in _problems(observed, "fabric_controller"):
+        steps = ()
+        if first.responds and not is_hung:
+            steps = (_OPEN_PORT,) if first.is_here else (repairs.status_on(0), _OPEN_PORT)
+        yield Finding(Code.CONTROLLER_SILENT, problem.message, Effect.LESS_REDUNDANCY, problem.index, steps)
+
+
+def damaged_files(observed: Observations) -> Iterator[Finding]:
+    groups: dict[tuple[tuple[Step, ...], int | None], list[damage.Damage]] = defaultdict(list)
+    for each in observed.files.damaged:
+        node = table.node_of(each.name) if each.directory == observed.files.directory else None
+        groups[_file_steps(observed, each), node].append(each)
+    for (steps, node), files in groups.items():
+        is_needed = any(each.stops or each.recovery is table.Recovery.REBUILT for each in files)
+        effect = observed.node_effect if is_needed else Effect.NONE
+        yield Finding(Code.FILE_DAMAGED, damage.describe(files), effect, node, steps)
+
+
+def _file_steps(observed: Observations, file: damage.Damage) -> tuple[Step, ...]:
+    machine = observed.local_machine
+    node = table.node_of(file.name)
+    if file.is_reissued:
+        return repairs.restart(observed, file.advice)
+    if file.recovery is table.Recovery.REBUILT and node is not None:
+        if file.directory == observed.files.directory:
+            return repairs.replacement(observed, node)
+        return (Step(("mhsm", "status", "--data-dir", str(file.directory))),)  # of the nested pool
+    restore = Step(text=file.advice, machine=machine, manual=Manual.FILES)
+    if not file.can_be_given_up:
+        return (restore,)
+    text = f"without a copy, stop the pool; the second command {file.kind.loss}:"
+    return (
+        restore,
+        Step(words("mhsm down"), text, machine, discards_data=True),
+        Step(("mhsm", "up", "--accept-loss", str(file.path)), machine=machine, discards_data=True),
+    )
+
+
+def failing_processes(observed: Observations) -> Iterator[Finding]:
+    for row in observed.rows:
+        for name, (what, log) in reversed(PROCESSES.items()):
+            failures = row.failures.get(name, 0)
+            if failures < FAILURES_SHOWN:
+                continue
+            node = row.index
+            logs = f"nodes/{node}/logs/{log.format(index=node)}.log and those before it"
+            now = ", and runs at the moment" if row.process_ids.get(name) else ""
+            message = (
+                f"partition {node}: its {what} does not stay up: ended {failures} times in a row{now}; {logs}"
+            )
+            yield Finding(
+                Code.PROCESS_FAILING, message, observed.node_effect, node, _restore(observed, row, name)
+            )
+    for message in observed.cloud_failures.values():
+        yield Finding(
+            Code.PROCESS_FAILING, message, Effect.SIGN_IN_FAILS, observed.local_machine, (_READ_LOG,)
+        )
+
+
+def _restore(observed: Observations, row: PartitionStatus, process: str) -> tuple[Step, ...]:
+    """Return the steps for a process that keeps exiting, unless it has recovered or the cause is known."""
+    if process != "store_member":
+        return () if row.responds or repairs.may_be_damaged(observed, row) else (_READ_LOG,)
+    if repairs.is_damaged(row) or not repairs.member_keeps_exiting(observed, row):
+        return ()
+    condition = f"if the store member's log reports damaged data in nodes/{row.index}/store:"
+    return repairs.replacement(observed, row.index, condition)
+
+
+def is_cut_off(row: PartitionStatus) -> bool:
+    """Return whether a partition does not respond for a reason other than a process on this machine."""
+    return row.state == "UNREACHABLE" and not (row.is_here and row.cause in _NOT_LISTENING)
+
+
+def unreachable_partitions(observed: Observations) -> Iterator[Finding]:
+    for row in filter(is_cut_off, observed.rows):
+        message = f"partition {row.index}: {row.reason}"
+        yield Finding(
+            Code.PARTITION_UNREACHABLE, message, observed.node_effect, row.index, _reach(observed, row)
+        )
+
+
+def _reach(observed: Observations, row: PartitionStatus) -> tuple[Step, ...]:
+    node = row.index
+    keep = f"start the machine of partition {node}, and keep its disk"
+    if row.cause == PROXIED:
+        return (Step(text="add the machines to no_proxy", manual=Manual.NETWORK),)
+    if row.cause == ConnectionFault.NO_ROUTE.name and not row.is_here:
+        switch_on = Step(text=f"{keep}; if it runs, open its ports", machine=node, manual=Manual.MACHINE)
+        return switch_on, Step(words("mhsm up"), machine=node)
+    if row.cause not in _NOT_LISTENING:
+        text = "check the names, addresses, clocks and data directory"
+        return (Step(words("mhsm help trouble"), text, manual=Manual.NETWORK),)
+    member_runs = repairs.member_health(observed, node) in {MemberHealth.HEALTHY, MemberHealth.NO_QUORUM}
+    if row.cause == ConnectionFault.REFUSED.name and not member_runs:
+        return repairs.status_on(node), Step(words("mhsm up"), f"if it is stopped, {keep}", node)
+    return (repairs.status_on(node),)
+
+
+def unreachable_ports(observed: Observations) -> Iterator[Finding]:
+    for problem in _problems(observed, "link"):
+        yield Finding(
+            Code.PORT_UNREACHABLE, problem.message, observed.node_effect, problem.index, (_OPEN_PORT,)
+        )
+    for problem in _problems(observed, "client_port"):
+        yield Finding(
+            Code.PORT_UNREACHABLE, problem.message, Effect.SOME_CALLS_FAIL, problem.index, (_OPEN_PORT,)
+        )
+    for problem in _problems(observed, "token_issuer"):
+        node = problem.index
+        if not observed.rows[node].is_here:
+            steps: tuple[Step, ...] = (repairs.status_on(node), _OPEN_PORT)
+        elif observed.is_paused("token_issuer", node) or observed.cloud_failures:
+            continue
+        else:
+            steps = ()  # it is restarting
+        yield Finding(Code.PORT_UNREACHABLE, problem.message, Effect.SIGN_IN_FAILS, node, steps)
+
+
+def members(observed: Observations) -> Iterator[Finding]:
+    for problem in _problems(observed, "store_member"):
+        if observed.health.has_external_store:
+            step = Step(text="repair the external etcd cluster", manual=Manual.REVIEW)
+            yield Finding(Code.MEMBER_DOWN, problem.message, observed.node_effect, None, (step,))
+            continue
+        row = observed.rows[problem.index]
+        steps: tuple[Step, ...] = ()
+        is_silent = repairs.member_health(observed, row.index) is MemberHealth.UNREACHABLE
+        if observed.health.waiting_member == row.index:
+            # While the others are off, starting them is enough.
+            steps = (_OPEN_PORT,) if sum(each.responds for each in observed.rows) > 1 else ()
+        elif is_silent and row.responds and not row.is_here and not repairs.is_damaged(row):
+            steps = (repairs.status_on(row.index),)
+        yield Finding(Code.MEMBER_DOWN, problem.message, observed.node_effect, row.index, steps)
+
+
+def clocks(observed: Observations) -> Iterator[Finding]:
+    serving = [row for row in observed.rows if row.can_serve]
+    skewed = [row for row in observed.rows if row.clock_skew_seconds]
+    effect = observed.node_effect
+    # A write needs a second partition with a lease, unless the others have stopped renewing theirs.
+    no_two_agree = len(skewed) > 1 and all(row.responds for row in observed.rows)
+    if serving and (no_two_agree or all(row.clock_disputed for row in serving)):
+        effect = Effect.WRITES_FAIL
+    for row in skewed:
+        seconds = row.clock_skew_seconds or 0.0
+        direction = "ahead of" if seconds > 0 else "behind"
+        message = (
+            f"partition {row.index}: the clock of {observed.hosts[row.index]} is {abs(seconds):.1f} s "
+            f"{direction} the others that respond"
+        )
+        yield Finding(Code.CLOCK_SKEW, message, effect, row.index, (_SYNCHRONIZE,))
+    for row in serving:
+        if row.clock_unconfirmed:
+            rejected = "operations with keys that have a not-before or expiry date"
+            if row.clock_disputed:
+                rejected = f"writes, lists, calls with tokens and {rejected}"
+            message = (
+                f"partition {row.index}: no other partition confirms its clock, so it rejects {rejected}"
+            )
+            own_effect = effect
+            if effect is not Effect.WRITES_FAIL and all(each.clock_unconfirmed for each in serving):
+                own_effect = Effect.SOME_CALLS_FAIL
+            yield Finding(Code.CLOCK_UNCONFIRMED, message, own_effect, row.index)
+
+
+def audit_logs(observed: Observations) -> Iterator[Finding]:
+    for row in observed.rows:
+        node = row.index
+        message = f"partition {node}: {row.audit_failure}"
+        if row.audit_unwritable:
+            text = f"free space on the disk of nodes/{node}/audit"
+            step = Step(text=text, machine=observed.machine_of(node), manual=Manual.SPACE)
+            effect = Effect.SOME_CALLS_FAIL if observed.serving else Effect.ALL_CALLS_FAIL
+            yield Finding(Code.AUDIT_UNWRITABLE, message, effect, node, (step,))
+        elif row.audit_failure:
+            step = Step(words("mhsm audit verify"), manual=Manual.REVIEW)
+            yield Finding(Code.AUDIT_NOT_COSIGNED, message, Effect.NONE, node, (step,))
+
+
+def _problems(observed: Observations, *components: str) -> list[Problem]:
+    return [problem for problem in observed.health.problems if problem.component in components]
+
+
+CHECKS: Final = (
+    paused_processes,
+    controller,
+    damaged_files,
+    failing_processes,
+    unreachable_partitions,
+    unreachable_ports,
+    members,
+    clocks,
+    audit_logs,
+)

@@ -1,0 +1,151 @@
+"""Checks the state that each partition reports."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Final
+
+from hsm_pool.common.fault_cause import FaultCause
+from hsm_pool.errors import Cause
+from hsm_pool.partition.firmware import canary
+from hsm_pool.status import remedies
+from hsm_pool.status.checks import repairs
+from hsm_pool.status.checks.nodes import is_cut_off
+from hsm_pool.status.findings import Code, Effect, Finding, Manual, Step, words
+from hsm_pool.status.observations import Observations
+from hsm_pool.status.rows import PartitionStatus
+
+_FIRMWARE_CAUSES: Final = frozenset({FaultCause.FAULTY_FIRMWARE, FaultCause.UNREADABLE_RECORD})
+_BACK_UP_NOW: Final = replace(remedies.BACK_UP, text="back up the pool while one partition still serves")
+
+
+def states(observed: Observations) -> Iterator[Finding]:
+    for row in observed.rows:
+        node = row.index
+        if row.half_replaced:
+            message = f"partition {node}: its replacement was started and has not finished"
+            steps = repairs.replacement(observed, node)
+            yield Finding(Code.REPLACEMENT_UNFINISHED, message, observed.node_effect, node, steps)
+        is_reported_elsewhere = is_cut_off(row) or row.cause == Cause.STORE_CORRUPT.name
+        if is_reported_elsewhere or (row.can_serve and not row.reason):
+            continue
+        code, steps = _classify(observed, row)
+        reason = row.reason or ("it has no lease" if row.state == "SERVING" else f"it is {row.state.lower()}")
+        effect = Effect.NONE if code is Code.WRONG_BACKUP_KEY and row.can_serve else observed.node_effect
+        yield Finding(code, f"partition {node}: {reason}", effect, node, steps)
+    if observed.startup_message and not observed.paused:
+        yield Finding(Code.NOT_SERVING, observed.startup_message, Effect.ALL_CALLS_FAIL)
+
+
+def _classify(observed: Observations, row: PartitionStatus) -> tuple[Code, tuple[Step, ...]]:
+    if row.cause in _FIRMWARE_CAUSES:
+        return Code.FIRMWARE_FAULTY, _firmware_steps(observed, row)
+    if row.cause == FaultCause.WRONG_BACKUP_KEY:
+        return Code.WRONG_BACKUP_KEY, () if observed.ceremonies else remedies.NEW_BACKUP_KEY
+    if row.state == "QUARANTINED":
+        return Code.QUARANTINED, repairs.replacement(observed, row.index)
+    if row.state == "DRAINED":
+        return Code.DRAINED, _resume(observed, row)
+    if row.state == "LOCKED" and row.cause == Cause.DISK_IS_EMPTY.name:
+        return Code.DISK_LOST, repairs.replacement(observed, row.index)
+    if row.state == "LOCKED":
+        return Code.LOCKED, _unlock(observed, row)
+    if row.state == "PROVISIONED" and "SERVING" not in observed.states:
+        return Code.NOT_ACTIVATED, _activate(observed)
+    return Code.NOT_SERVING, ()
+
+
+def _resume(observed: Observations, row: PartitionStatus) -> tuple[Step, ...]:
+    # A drain precedes a replacement. But without a serving partition, this one may have the only keys.
+    if row.half_replaced or (repairs.may_be_damaged(observed, row) and "SERVING" in observed.states):
+        return ()
+    text = "unless a restart or patch is in progress:" if len(observed.serving) > 1 else ""
+    return (repairs.fabric(observed, f"resume {row.index}", text),)
+
+
+def _unlock(observed: Observations, row: PartitionStatus) -> tuple[Step, ...]:
+    if row.cause == Cause.EVIDENCE_REFUSED.name and "SERVING" in observed.states:
+        if repairs.is_damaged(row):
+            return ()
+        text = f"undo the change; nodes/{row.index}/logs/partition.log has the reason under 'healing refused'"
+        return (Step(text=text, machine=observed.machine_of(row.index), manual=Manual.REVIEW),)
+    has_keys = [
+        each for each in observed.rows if each.state in {"SERVING", "DRAINED"} and not each.half_replaced
+    ]
+    if has_keys or observed.ceremonies:
+        return ()
+    # A partition whose etcd member has lost its data may not serve after the unlock.
+    intact = [each.index for each in observed.rows if each.state == "LOCKED" and not each.store_disk_lost]
+    at = f"--partition {intact[0]}" if intact and intact[0] else ""
+    command = words(f"mhsm security-domain init-recovery {at} --output attempt.json")
+    has_quorum = sum(each.store_disk_lost for each in observed.rows) < 2
+    return (Step(command, manual=Manual.OFFICERS),) if has_quorum else ()
+
+
+def _activate(observed: Observations) -> tuple[Step, ...]:
+    if observed.ceremonies:  # starting another one would fail
+        return ()
+    if any(row.cause == Cause.DOWNLOADED_OVER_REST.name for row in observed.rows):
+        return (remedies.POLL,)
+    return remedies.DOWNLOAD
+
+
+def _firmware_steps(observed: Observations, row: PartitionStatus) -> tuple[Step, ...]:
+    steps = decoder_steps(observed) if row.cause == FaultCause.UNREADABLE_RECORD else _rollback(observed)
+    # The remedy for other faults depends on details that the controller has.
+    steps = steps or (repairs.fabric(observed, "status"),)
+    if len(observed.serving) == 1:
+        return (*steps, _BACK_UP_NOW)
+    return steps
+
+
+def decoder_steps(observed: Observations) -> tuple[Step, ...]:
+    """Return the remedy for firmware that cannot read data which may be valid."""
+    text = "the firmware may be unable to read valid data: "
+    if rollback := _rollback(observed, text):
+        return rollback
+    if observed.files.firmware.versions or observed.is_one_machine:
+        return (Step(words("mhsm firmware release"), text + canary.PATCH.clause, manual=Manual.FIRMWARE),)
+    return ()
+
+
+def _rollback(observed: Observations, text: str = "") -> tuple[Step, ...]:
+    versions = observed.files.firmware.versions
+    serving = [row.index for row in observed.rows if row.state == "SERVING"]
+    if any(canary.can_roll_back(index, versions, serving) for index in versions):
+        return (repairs.fabric(observed, "rollback", text + canary.ROLLBACK.steps[0]),)
+    return ()
+
+
+def blocked_fallbacks(observed: Observations) -> Iterator[Finding]:
+    for message in observed.files.firmware.problems:
+        restore = Step(text="restore or fix the installed code", manual=Manual.FIRMWARE)
+        steps = (restore, *repairs.restart(observed, ""))
+        yield Finding(Code.FIRMWARE_FAULTY, message, observed.node_effect, observed.local_machine, steps)
+
+
+def too_many_damaged(observed: Observations) -> Iterator[Finding]:
+    damaged = [str(row.index) for row in observed.rows if repairs.is_damaged(row)]
+    # On three machines, a backup of a store that was rolled back would lack data that can still be saved.
+    has_newer_data = not observed.is_one_machine and any(row.ahead_of_store for row in observed.rows)
+    if len(damaged) > 1 and observed.serving and not has_newer_data:
+        message = (
+            f"partitions {', '.join(damaged)} must be replaced, but a replacement needs two intact nodes"
+        )
+        yield Finding(
+            Code.CANNOT_REPLACE, message, Effect.LESS_REDUNDANCY, None, (_BACK_UP_NOW, remedies.RECOVER)
+        )
+
+
+def leases(observed: Observations) -> Iterator[Finding]:
+    is_explained = any(
+        row.store_alarm or row.clock_skew_seconds or row.cause == Cause.STORE_CORRUPT.name
+        for row in observed.rows
+    )
+    if "SERVING" in observed.states and not observed.serving and not is_explained:
+        message = "no partition has a lease, so calls fail: leases need two working store members"
+        yield Finding(Code.NOT_SERVING, message, Effect.ALL_CALLS_FAIL)
+
+
+CHECKS: Final = (states, blocked_fallbacks, too_many_damaged, leases)

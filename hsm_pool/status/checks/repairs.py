@@ -1,0 +1,71 @@
+"""Decides which nodes must be replaced and whether they can be, and defines the steps that checks share."""
+
+from __future__ import annotations
+
+from hsm_pool.common.member_health import MemberHealth
+from hsm_pool.errors import Cause
+from hsm_pool.node.files import table
+from hsm_pool.status.findings import Step, words
+from hsm_pool.status.observations import Observations
+from hsm_pool.status.process_failures import FAILURES_SHOWN
+from hsm_pool.status.rows import PartitionStatus
+
+
+def fabric(observed: Observations, command: str, text: str = "", *, discards_data: bool = False) -> Step:
+    """Return a command of the controller, which runs on the first machine."""
+    return Step(words(f"mhsm-fabric {command}"), text, observed.machine_of(0), discards_data=discards_data)
+
+
+def status_on(machine: int) -> Step:
+    """Return the step for a problem whose cause only that machine can see."""
+    return Step(words("mhsm status"), machine=machine)
+
+
+def restart(observed: Observations, text: str) -> tuple[Step, ...]:
+    machine = observed.local_machine
+    return Step(words("mhsm down"), text, machine), Step(words("mhsm up"), machine=machine)
+
+
+def is_damaged(row: PartitionStatus) -> bool:
+    """Return whether only a replacement returns this node to service."""
+    is_empty = row.state == "LOCKED" and row.cause == Cause.DISK_IS_EMPTY.name
+    return row.half_replaced or is_empty or row.has_bad_data or row.store_disk_lost
+
+
+def may_be_damaged(observed: Observations, row: PartitionStatus) -> bool:
+    files = observed.files
+    rebuilt = (each for each in files.damaged if each.recovery is table.Recovery.REBUILT)
+    if any(each.directory == files.directory and table.node_of(each.name) == row.index for each in rebuilt):
+        return True
+    return is_damaged(row) or member_keeps_exiting(observed, row)
+
+
+def member_keeps_exiting(observed: Observations, row: PartitionStatus) -> bool:
+    """The count of exits is reset only after a while, so it outlasts a repair."""
+    is_healthy = member_health(observed, row.index) is MemberHealth.HEALTHY
+    return row.failures.get("store_member", 0) >= FAILURES_SHOWN and not is_healthy
+
+
+def member_health(observed: Observations, node: int) -> MemberHealth:
+    """Return UNKNOWN for an external cluster, whose members do not belong to nodes."""
+    members = () if observed.health.has_external_store else observed.health.store_members
+    return next((each.health for each in members if each.index == node), MemberHealth.UNKNOWN)
+
+
+def others_suffice(observed: Observations, node: int) -> bool:
+    """Return whether the pool accepts a replacement: both other partitions serve, and their members work."""
+    failed = {MemberHealth.UNREACHABLE, MemberHealth.NO_QUORUM}
+    return all(
+        row.can_serve and not row.store_disk_lost and member_health(observed, row.index) not in failed
+        for row in observed.rows
+        if row.index != node
+    )
+
+
+def replacement(observed: Observations, node: int, text: str = "") -> tuple[Step, ...]:
+    """Return the steps that replace a node, or none if that is not possible or could discard newer data."""
+    if not others_suffice(observed, node) or any(row.ahead_of_store for row in observed.rows):
+        return ()
+    if observed.rows[node].state == "SERVING":  # through the other etcd members
+        return fabric(observed, f"drain {node}", text), fabric(observed, f"replace {node}")
+    return (fabric(observed, f"replace {node}", text),)

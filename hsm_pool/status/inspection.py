@@ -1,0 +1,144 @@
+"""Collects the observations of a running pool, and diagnoses them."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from datetime import UTC, date, datetime, timedelta
+from pathlib import Path
+from typing import Final
+
+from hsm_pool.client import region_pair
+from hsm_pool.client.connection import Connection
+from hsm_pool.client.pool import Pool
+from hsm_pool.node.files import damage
+from hsm_pool.node.supervision import process_facts
+from hsm_pool.status import ceremonies, diagnosis, firmware, process_failures, redundancy, restores
+from hsm_pool.status.findings import Finding
+from hsm_pool.status.observations import Files, Observations, PausedProcess
+from hsm_pool.status.partitions import process_state, read_status_rows
+from hsm_pool.status.rows import PartitionStatus, ready_for_queries, serving_indexes
+from mhsm.backup.v1.backup_pb2 import Restore
+from mhsm.security_domain.v1.security_domain_pb2 import Ceremony
+
+_EXPIRY_WARNING: Final = timedelta(days=180)
+
+
+@dataclass(frozen=True, slots=True)
+class Report:
+    observed: Observations
+    findings: list[Finding]
+    outage: diagnosis.Outage | None
+
+
+def inspect(pool: Pool, connection: Connection, files: Files | None = None) -> Report:
+    """Diagnose a pool. A caller that polls can pass a recent result of :func:`read_files`."""
+    rows = read_status_rows(pool, connection)
+    health = redundancy.check(pool, connection, rows)
+    in_progress, restore = _read_activity(pool, connection, rows)
+    annotate_activation(rows, in_progress)
+    controller = connection.fabric_controller.get("process_id")
+    observed = Observations(
+        rows,
+        hosts=[entry.endpoint.rpartition(":")[0] for entry in connection.partitions],
+        health=health,
+        paused=list(paused_processes(connection)),
+        cloud_failures=process_failures.cloud_failures(connection, process_failures.FAILURES_SHOWN),
+        controller_silent_seconds=controller_silent_seconds(connection),
+        controller_process_id=controller if process_state(controller) == "running" else None,
+        startup_message=""
+        if any(row.responds for row in rows)
+        else process_facts.startup_message(connection),
+        ceremonies=in_progress,
+        restore=restore,
+        regions=_read_regions(connection),
+        files=files or read_files(connection),
+    )
+    findings = diagnosis.diagnose(observed)
+    return Report(observed, findings, diagnosis.find_outage(observed, findings))
+
+
+def inspect_as_observer(connection: Connection) -> Report:
+    with Pool(connection, connection.observer) as pool:
+        return inspect(pool, connection)
+
+
+def read_files(connection: Connection) -> Files:
+    directory = Path(connection.data_directory)
+    # The certificates for Azure's host names are issued at every start, so they never expire before these.
+    servers = map(near_expiry, directory.glob("nodes/?/pki/client.crt"))
+    return Files(
+        directory,
+        damage.find_in_all_pools(directory),
+        firmware.read(directory),
+        near_expiry(Path(connection.client_ca_file)),
+        min(filter(None, servers), default=None),
+    )
+
+
+def near_expiry(certificate_file: Path) -> date | None:
+    """Return a certificate's expiry date if that is near or past."""
+    from cryptography import x509
+
+    try:
+        ends = x509.load_pem_x509_certificate(certificate_file.read_bytes()).not_valid_after_utc
+    except (OSError, ValueError):
+        return None
+    if ends - datetime.now(UTC) > _EXPIRY_WARNING:
+        return None
+    return ends.date()
+
+
+def controller_silent_seconds(connection: Connection) -> int | None:
+    try:
+        written_at = (Path(connection.fabric_controller["data_directory"]) / "status.json").lstat().st_mtime
+    except (OSError, KeyError):
+        return None
+    return max(0, int(time.time() - written_at))
+
+
+def annotate_activation(rows: list[PartitionStatus], in_progress: dict[int, Ceremony]) -> None:
+    """During an activation, set the ``reason`` of each inactive partition to the number of missing shares."""
+    for ceremony in in_progress.values():
+        if ceremonies.purpose(ceremony) == "activation":
+            missing = ceremony.required - ceremony.accepted
+            shares = "1 more share" if missing == 1 else f"{missing} more shares"
+            for row in rows:
+                if row.state == "PROVISIONED":
+                    row.reason = f"the security domain is downloaded; waits for {shares}"
+
+
+def _read_activity(
+    pool: Pool, connection: Connection, rows: list[PartitionStatus]
+) -> tuple[dict[int, Ceremony], Restore | None]:
+    if connection.is_machine_directory:  # its client may only query the status
+        return {}, None
+    found = ceremonies.active_ceremonies(pool, ready_for_queries(rows))
+    in_progress = {index: each for index, each in found.items() if not isinstance(each, str)}
+    responded = [index for index in serving_indexes(rows) if not isinstance(found.get(index), str)]
+    return in_progress, restores.active_restore(pool, responded[0]) if responded else None
+
+
+def _read_regions(connection: Connection) -> region_pair.Status:
+    if region_pair.is_region(connection.data_directory):
+        return region_pair.RegionPair(connection.data_directory).status()
+    return region_pair.Status()
+
+
+def paused_processes(connection: Connection) -> Iterator[PausedProcess]:
+    local = [entry for entry in connection.partitions if entry.is_here]
+    if not local:
+        return
+    shared = {
+        "supervisor": connection.supervisor_process_id,
+        "fabric_controller": connection.fabric_controller.get("process_id"),
+        "token_issuer": (connection.token_issuer or {}).get("process_id"),
+    }
+    for node, process_ids in [
+        *((entry.index, entry.process_ids) for entry in local),
+        (local[0].index, shared),
+    ]:
+        for name, process_id in process_ids.items():
+            if process_id and process_state(process_id) == "paused":
+                yield PausedProcess(name, node, process_id)

@@ -1,0 +1,87 @@
+"""The input of a diagnosis."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import date
+from pathlib import Path
+from typing import NamedTuple
+
+from hsm_pool.client import region_pair
+from hsm_pool.node.files.damage import Damage
+from hsm_pool.status.findings import Effect
+from hsm_pool.status.firmware import Firmware
+from hsm_pool.status.redundancy import Redundancy
+from hsm_pool.status.rows import PartitionStatus, serving_indexes
+from mhsm.backup.v1.backup_pb2 import Restore
+from mhsm.security_domain.v1.security_domain_pb2 import Ceremony
+
+
+class PausedProcess(NamedTuple):
+    name: str
+    """A key of a row's ``process_ids``, or "supervisor", "fabric_controller" or "token_issuer"."""
+    node: int
+    """For a process that all nodes of a machine share, the first of them."""
+    process_id: int
+
+
+@dataclass(frozen=True, slots=True)
+class Files:
+    """What this machine's data directory shows."""
+
+    directory: Path = Path()
+    damaged: Sequence[Damage] = ()
+    firmware: Firmware = field(default_factory=Firmware)
+    ca_expiry: date | None = None
+    """Like ``server_expiry``, it is set only if that date is near or past."""
+    server_expiry: date | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Observations:
+    rows: Sequence[PartitionStatus]
+    hosts: Sequence[str] = ("127.0.0.1",) * 3
+    """The name or address of each node's machine."""
+    health: Redundancy = field(default_factory=Redundancy)
+    paused: Sequence[PausedProcess] = ()
+    """Only those on this machine."""
+    cloud_failures: Mapping[str, str] = field(default_factory=dict)
+    controller_silent_seconds: int | None = None
+    """The age of the controller's status file, if it is on this machine."""
+    controller_process_id: int | None = None
+    """Set only while it runs on this machine."""
+    startup_message: str = ""
+    ceremonies: Mapping[int, Ceremony] = field(default_factory=dict)
+    restore: Restore | None = None
+    regions: region_pair.Status = field(default_factory=region_pair.Status)
+    files: Files = field(default_factory=Files)
+
+    @property
+    def is_one_machine(self) -> bool:
+        return len(set(self.hosts)) == 1
+
+    @property
+    def serving(self) -> list[int]:
+        return serving_indexes(self.rows)
+
+    @property
+    def states(self) -> set[str]:
+        return {row.state for row in self.rows}
+
+    @property
+    def node_effect(self) -> Effect:
+        """The effect of a failed node, which depends on the others."""
+        return Effect.LESS_REDUNDANCY if self.serving else Effect.ALL_CALLS_FAIL
+
+    @property
+    def local_machine(self) -> int | None:
+        """The ``machine`` of a step that concerns this data directory."""
+        return next((self.machine_of(row.index) for row in self.rows if row.is_here), None)
+
+    def machine_of(self, node: int) -> int | None:
+        """Return the ``machine`` of a step that must run beside a node."""
+        return None if self.is_one_machine else node
+
+    def is_paused(self, name: str, node: int) -> bool:
+        return any((each.name, each.node) == (name, node) for each in self.paused)

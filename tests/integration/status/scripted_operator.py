@@ -1,0 +1,179 @@
+"""An operator who reads only ``mhsm status --json``, runs the first step, and reads it again."""
+
+from __future__ import annotations
+
+import json
+import shlex
+import shutil
+import subprocess
+import time
+from enum import Enum
+
+from hsm_pool.cli.common.exit_codes import LOCKED, UNREACHABLE
+from hsm_pool.node.supervision.process_facts import supervisor_process_id
+from tests.support.loopback_machines import ALL
+from tests.support.retries import report_retry
+from tests.upgrade.stored_pool import ACTIVATION
+
+_PATIENCE_SECONDS = 60
+_ACTIONS_MAX = 12
+
+
+class Ending(Enum):
+    HEALTHY = "a failure tolerance of 1"
+    BACKUP = "a backup"
+    EARLIER_BACKUP = "a recovery from an earlier backup"
+
+
+class WrongAdvice(AssertionError):
+    pass
+
+
+def read_findings(site, machine=None):
+    """Return the status. That of a stopped machine is an error, whose next command is the only step."""
+    directory = site.operator if machine is None else site.directory(machine)
+    done = site.run(f"mhsm status --json --data-dir {directory}", (0, LOCKED, UNREACHABLE))
+    if done.stdout:
+        return json.loads(done.stdout)
+    command = shlex.split(json.loads(done.stderr)["error"]["next"][0].partition(" --data-dir")[0])
+    step = {"command": command, "machine": machine, "manual": None, "discards_data": False}
+    return {"findings": [{"code": "STOPPED", "effect": "ALL_CALLS_FAIL", "steps": [step]}]}
+
+
+class Operator:
+    """``tasks`` has a function for each code whose step needs a person, or that does not affect clients.
+
+    The function gets the finding's steps. It returns an Ending if the steps lead to a new pool.
+    """
+
+    def __init__(self, site, tasks, *, may_discard, read=read_findings, patience=_PATIENCE_SECONDS):
+        self._site = site
+        self._tasks = tasks
+        self._may_discard = may_discard
+        self._read = read
+        self._patience = patience
+        self._status = {}
+        self.actions = []
+
+    def follow(self):
+        while len(self.actions) < _ACTIONS_MAX:
+            advice = self._await_advice()
+            if advice is None:
+                return Ending.HEALTHY
+            code, steps = advice
+            self.actions.append(steps[0])
+            print(f"{code}: {steps[0]}")
+            if ending := self._act(code, steps):
+                return ending
+        raise WrongAdvice(f"the steps do not end: {self.actions}")
+
+    def _await_advice(self):
+        """Wait for a new step, or for a healthy pool, that two consecutive statuses agree on."""
+        deadline = time.monotonic() + self._patience
+        previous = "nothing yet"
+        while time.monotonic() < deadline:
+            advice = self._first_advice()
+            if advice is None and not self._is_healthy():
+                advice = "wait"
+            elif advice and advice[1][0] in self.actions:
+                advice = "done already"
+            elif advice == previous:
+                return advice
+            previous = advice
+        problem = "a step has no effect" if previous == "done already" else "no step helps"
+        raise WrongAdvice(
+            f"{problem}, after {self.actions}: {json.dumps(self._status['findings'], indent=1)}"
+        )
+
+    def _first_advice(self, machine=None):
+        status = self._read(self._site, machine)
+        if machine is None:
+            self._status = status
+        findings = [each for each in status["findings"] if each["steps"]]
+        for finding in findings:
+            self._check(finding)
+        for finding in findings:
+            step = finding["steps"][0]
+            if step["manual"] == "WAIT" or (
+                finding["effect"] == "NONE" and finding["code"] not in self._tasks
+            ):
+                continue
+            if step["command"] != ["mhsm", "status"]:
+                return finding["code"], finding["steps"]
+            # Only that machine can see the cause. If it sees none, the problem is about to end.
+            return self._first_advice(step["machine"]) if machine is None else None
+        return None
+
+    def _check(self, finding):
+        """Steps after the first one are alternatives, such as for an owner who has no copy of a file."""
+        if finding["steps"][0]["discards_data"] and not self._may_discard:
+            raise WrongAdvice(f"a way without loss exists, but the advice discards data: {finding}")
+        machines = {None, *ALL} if self._site.has_machines else {None}
+        if any(step["machine"] not in machines for step in finding["steps"]):
+            raise WrongAdvice(f"the pool has no such machine: {finding}")
+
+    def _is_healthy(self):
+        status = self._status
+        if any(each["effect"] != "NONE" or each["code"] in self._tasks for each in status["findings"]):
+            return False
+        # The tolerance of a pool with an external store is unknown.
+        has_members = len(status["store_members"]) == len(ALL)
+        is_tolerant = status["failure_tolerance"] == 1 or not has_members
+        return is_tolerant and all(row["fresh"] for row in status["partitions"])
+
+    def _act(self, code, steps):
+        step = steps[0]
+        command = step["command"]
+        if command == ["mhsm", "help", "recovery"]:
+            return Ending.EARLIER_BACKUP
+        if step["manual"] and self._tasks.get(code):
+            return self._tasks[code](steps)
+        if step["manual"] == "OFFICERS" and code in {"LOCKED", "NOT_ACTIVATED"}:
+            return self._convene_officers(command)
+        if step["manual"]:
+            raise WrongAdvice(f"this state needs no person to do that: {code} {step}")
+        if command[:3] == ["mhsm", "backup", "create"]:
+            return self._back_up(code, steps)
+        self._run(step)
+        if command == ["mhsm", "down"]:  # the next status could only say that the pool is stopped
+            self._run(steps[1])
+        return None
+
+    def _convene_officers(self, command):
+        if command[2] == "download":
+            self._site.use(*ACTIVATION)
+        else:
+            self._site.unlock(shlex.join(command))
+
+    def _back_up(self, code, steps):
+        shutil.rmtree(self._site.home / "DIRECTORY", ignore_errors=True)
+        self._run(steps[0])
+        if steps[-1]["command"] == ["mhsm", "help", "recovery"]:
+            return Ending.BACKUP
+        return self._tasks[code](steps)
+
+    def _run(self, step):
+        done = self._execute(step)
+        if done.returncode:  # on a busy machine, a lease can lapse between the status and the command
+            advice = self._first_advice()
+            if not advice or advice[1][0] != step:
+                report_retry(f"{shlex.join(step['command'])} after the state had changed")
+                self.actions.remove(step)
+                return
+            raise WrongAdvice(f"the step fails: {step}: {done.stdout}{done.stderr}")
+
+    def _execute(self, step):
+        site = self._site
+        command = step["command"]
+        line = shlex.join(command)
+        if command[0] == "kill":
+            return subprocess.run(["sh", "-c", line], capture_output=True, text=True, check=False)
+        if command[0] == "mhsm-fabric":
+            assert step["machine"] == (0 if site.has_machines else None)
+            return site.fabric(line)
+        directory = site.operator if step["machine"] is None else site.directory(step["machine"])
+        done = site.run(f"{line} --data-dir {directory}", codes=range(10))
+        # A machine that has started reports a lost disk or a pool that does not serve yet with this code.
+        if command[1] == "up" and done.returncode == UNREACHABLE and supervisor_process_id(directory):
+            done.returncode = 0
+        return done

@@ -1,0 +1,202 @@
+"""The pure diagnosis: a case for each code, and rules that hold for every combination of nodes."""
+
+from __future__ import annotations
+
+import itertools
+import shlex
+from dataclasses import replace
+from datetime import date
+from pathlib import Path
+
+import pytest
+
+from hsm_pool.client.region_pair import Status
+from hsm_pool.common.member_health import MemberHealth
+from hsm_pool.node.files import table
+from hsm_pool.node.files.damage import Damage
+from hsm_pool.status.diagnosis import diagnose, find_outage
+from hsm_pool.status.findings import Code, Effect, Manual, steps_of
+from hsm_pool.status.observations import Files, Observations, PausedProcess
+from hsm_pool.status.redundancy import Problem, Redundancy, StoreMember
+from hsm_pool.status.rows import PartitionStatus
+from mhsm.backup.v1.backup_pb2 import Restore
+from mhsm.security_domain.v1.security_domain_pb2 import Ceremony
+
+NODES = {
+    "serving": {"state": "SERVING", "fresh": True},
+    "no lease": {"state": "SERVING"},
+    "drained": {"state": "DRAINED"},
+    "locked": {"state": "LOCKED"},
+    "inactive": {"state": "PROVISIONED"},
+    "off": {"cause": "REFUSED"},
+    "paused": {"cause": "SLOW"},
+    "quarantined": {"state": "QUARANTINED", "cause": "TAMPERED"},
+    "ahead": {"state": "QUARANTINED", "cause": "STORE_ROLLED_BACK", "ahead_of_store": True},
+    "faulty": {"state": "QUARANTINED", "cause": "FAULTY_FIRMWARE"},
+    "half replaced": {"state": "DRAINED", "half_replaced": True},
+    "lost member": {"state": "SERVING", "fresh": True, "store_disk_lost": True},
+    "empty": {"state": "STARTING", "store_disk_lost": True},
+    "outdated": {"state": "STARTING", "store_disk_lost": True, "saved_sequence": 7},
+}
+
+
+def observe(*nodes, machines=1, **others):
+    """Each node is a key of NODES, or the fields in which it differs from a serving one."""
+    rows = [
+        PartitionStatus(index, **(NODES[node] if isinstance(node, str) else NODES["serving"] | node))
+        for index, node in enumerate([*nodes, *["serving"] * (3 - len(nodes))])
+    ]
+    if machines == 3:
+        return Observations(rows, hosts=("a", "b", "c"), **others)
+    for row in rows:
+        row.node_agent_hardening = []
+    paused = [PausedProcess("partition", index, 9) for index, node in enumerate(nodes) if node == "paused"]
+    return Observations(rows, paused=paused, **others)
+
+
+def advice(observed):
+    return [shlex.join(step.command) or step.manual for step in steps_of(diagnose(observed))]
+
+
+def health(component, **others):
+    members = [StoreMember(1, "", MemberHealth.UNREACHABLE)] if component == "store_member" else []
+    return Redundancy(store_members=members, problems=[Problem(component, 1, "a problem")], **others)
+
+
+def damaged(name):
+    kind = table.kind_of(name)
+    return Files(damaged=[Damage(Path(), name, "missing", kind, kind.recovery)])
+
+
+DISPUTED = {"clock_unconfirmed": True, "clock_disputed": True}
+ALARM = {"fresh": False, "store_alarm": True, "store_full": True}
+WAIT = "mhsm status --watch"
+CASES = {
+    Code.PROCESS_PAUSED: (observe("paused"), "mhsm kill 0 --signal CONT"),
+    Code.CONTROLLER_SILENT: (observe(controller_silent_seconds=21, controller_process_id=9), "kill -KILL 9"),
+    Code.FILE_DAMAGED: (observe(files=damaged(table.RESOURCES)), Manual.FILES),
+    Code.PROCESS_FAILING: (observe({"state": "UNREACHABLE", "failures": {"partition": 2}}), Manual.REVIEW),
+    Code.PARTITION_UNREACHABLE: (observe("off", machines=3), "mhsm status"),
+    Code.PORT_UNREACHABLE: (observe(machines=3, health=health("link")), "mhsm help machines"),
+    Code.CLOCK_SKEW: (observe({"clock_skew_seconds": 5.0}), Manual.CLOCK),
+    Code.CLOCK_UNCONFIRMED: (observe({"clock_unconfirmed": True}), WAIT),
+    Code.AUDIT_UNWRITABLE: (observe({"audit_failure": "full", "audit_unwritable": True}), Manual.SPACE),
+    Code.MEMBER_DOWN: (observe(machines=3, health=health("store_member")), "mhsm status"),
+    Code.STORE_CORRUPT: (observe({"cause": "STORE_CORRUPT"}), "mhsm help trouble"),
+    Code.STORE_ALARM: (observe(*[ALARM] * 3, health=Redundancy(has_external_store=True)), Manual.SPACE),
+    Code.STORE_ROLLED_BACK: (observe("ahead"), "mhsm-fabric replace 0"),
+    Code.DISKS_OUTDATED: (observe("outdated", "outdated", "no lease", machines=3), "mhsm down"),
+    Code.POOL_LOST: (observe("empty", "empty", "no lease"), "mhsm help recovery"),
+    Code.FIRMWARE_FAULTY: (observe("faulty"), "mhsm-fabric status"),
+    Code.NOT_ACTIVATED: (observe(*["inactive"] * 3), "mhsm security-domain download"),
+    Code.DRAINED: (observe("drained", "locked", "locked"), "mhsm-fabric resume 0"),
+    Code.LOCKED: (observe(*["locked"] * 3), "mhsm security-domain init-recovery"),
+    Code.QUARANTINED: (observe("quarantined"), "mhsm-fabric replace 0"),
+    Code.REPLACEMENT_UNFINISHED: (observe("half replaced"), "mhsm-fabric replace 0"),
+    Code.DISK_LOST: (observe("lost member"), "mhsm-fabric drain 0"),
+    Code.CANNOT_REPLACE: (observe("quarantined", "lost member"), "mhsm backup create"),
+    Code.NOT_SERVING: (observe("no lease"), WAIT),
+    Code.CEREMONY_IN_PROGRESS: (observe(ceremonies={0: Ceremony()}), "mhsm security-domain status"),
+    Code.RESTORE_IN_PROGRESS: (observe(restore=Restore(phase="RESTORE_PHASE_STAGING")), "mhsm backup cancel"),
+    Code.STORE_FULL: (observe({"store_full": True}), "mhsm help trouble"),
+    Code.REGION_DEGRADED: (observe(regions=Status(link_cut=True)), "mhsm region restore-link"),
+    Code.UNREADABLE_VERSIONS: (observe({"unreadable_versions": 1}), "mhsm backup create"),
+    Code.WRONG_BACKUP_KEY: (
+        observe({"cause": "WRONG_BACKUP_KEY", "reason": "x"}),
+        "mhsm security-domain new-",
+    ),
+    Code.AUDIT_NOT_COSIGNED: (observe({"audit_failure": "not cosigned"}), "mhsm audit verify"),
+    Code.CERTIFICATES_EXPIRING: (observe(files=Files(server_expiry=date(2030, 1, 1))), "mhsm down"),
+}
+
+
+@pytest.mark.parametrize("code", Code)
+def test_each_code_has_its_first_step(code):
+    observed, expected = CASES[code]
+    assert code in [finding.code for finding in diagnose(observed)]
+    assert advice(observed)[0].startswith(expected)
+
+
+@pytest.mark.parametrize("machines", [1, 3])
+def test_the_rules_hold_for_every_combination_of_nodes(machines):
+    for nodes in itertools.product(NODES, repeat=3):
+        observed = observe(*nodes, machines=machines)
+        findings = diagnose(observed)
+        steps = steps_of(findings)
+        assert bool(steps) == (set(nodes) != {"serving"}), nodes
+        assert machines == 3 or all(step.machine is None for step in steps), nodes
+        may_hide_data = "paused" in nodes or (machines == 3 and "off" in nodes)
+        assert not (may_hide_data and any(step.discards_data for step in steps)), nodes
+        if steps and steps[0].discards_data:
+            assert (
+                not {"drained", "faulty"} & set(nodes)
+                or sum(row.store_disk_lost for row in observed.rows) > 1
+            )
+        for step in steps:
+            if step.command[:2] in {("mhsm-fabric", "replace"), ("mhsm-fabric", "drain")}:
+                others = [node for index, node in enumerate(nodes) if str(index) != step.command[2]]
+                assert others == ["serving"] * 2, nodes
+                assert step.discards_data == ("ahead" in nodes), nodes
+                assert machines == 1 or not step.discards_data, nodes
+        outage = find_outage(observed, findings)
+        assert not (outage and observed.serving), nodes
+        assert bool(outage and outage.permanent) == (Code.POOL_LOST in {each.code for each in findings}), (
+            nodes
+        )
+
+
+@pytest.mark.parametrize("order", list(itertools.permutations(range(3))), ids=str)
+@pytest.mark.parametrize(
+    ("sequences", "lost_count", "chosen_ages"),
+    [
+        ((9, 8, 7), 1, []),
+        ((9, 8, 7), 2, [1]),
+        ((9, 8, 0), 2, [1]),
+        ((9, 8, 7), 3, [0, 1]),
+        ((9, 0, 0), 2, []),
+        ((9, 0, 0), 3, []),
+    ],
+)
+def test_the_newest_outdated_disks_are_chosen(order, sequences, lost_count, chosen_ages):
+    starting = {"state": "STARTING", "fresh": False}
+    nodes = [
+        starting | {"saved_sequence": sequences[age], "store_disk_lost": age >= 3 - lost_count}
+        for age in order
+    ]
+    observed = observe(*nodes, machines=3)
+    findings = diagnose(observed)
+    chosen = [step.machine for step in steps_of(findings) if "--accept-loss" in step.command]
+    assert chosen == [order.index(age) for age in chosen_ages]
+    assert find_outage(observed, findings).permanent == (lost_count > 1 and not chosen_ages)
+
+
+@pytest.mark.parametrize(
+    ("nodes", "effect"),
+    [
+        ([{"clock_skew_seconds": 5.0, "fresh": False}], Effect.LESS_REDUNDANCY),
+        ([DISPUTED | {"clock_skew_seconds": sign * 2.0} for sign in (1, -1)] + ["off"], Effect.WRITES_FAIL),
+        ([{"clock_skew_seconds": sign * 2.0, "fresh": False} for sign in (1, -1)], Effect.WRITES_FAIL),
+    ],
+)
+def test_wrong_clocks_name_their_effect(nodes, effect):
+    findings = diagnose(observe(*nodes, machines=3))
+    assert {finding.effect for finding in findings if finding.code is Code.CLOCK_SKEW} == {effect}
+
+
+def test_an_alarm_is_not_blamed_on_the_members_or_the_keys():
+    messages = " ".join(finding.message for finding in diagnose(CASES[Code.STORE_ALARM][0]))
+    assert "NOSPACE" in messages
+    assert "two working store members" not in messages
+    assert "nearly full" not in messages
+    assert advice(observe(*[ALARM] * 3))[0] == WAIT  # the partitions disarm their own members
+
+
+def test_a_member_that_has_recovered_is_not_replaced_again():
+    exiting = observe("serving", {"failures": {"store_member": 4}}, health=health("store_member"))
+    assert advice(exiting) == ["mhsm-fabric drain 1", "mhsm-fabric replace 1"]
+    recovered = Redundancy(store_members=[StoreMember(1, "", MemberHealth.HEALTHY)])
+    assert advice(replace(exiting, health=recovered))[0] == WAIT
+
+
+def test_no_replacement_is_advised_while_another_member_is_down():
+    assert "mhsm-fabric replace 0" not in advice(observe("quarantined", health=health("store_member")))
