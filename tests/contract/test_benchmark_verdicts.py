@@ -86,6 +86,18 @@ def test_paused_run_fails_if_any_partition_doubles_the_duration(monkeypatch, pau
     assert paused_run.main() == exit_code
 
 
+@pytest.mark.parametrize(("seconds", "exit_code"), [(1.1, 0), (1.2, 1)])
+def test_status_time_fails_if_the_command_is_over_a_tenth_slower(monkeypatch, seconds, exit_code):
+    from benchmarks import status_time
+
+    for name in ("BenchmarkPool", "temporary_data_directory", "earlier"):
+        monkeypatch.setattr(status_time, name, MagicMock())
+    monkeypatch.setattr(status_time, "unpack", MagicMock(side_effect=[seconds, 1.0]))
+    monkeypatch.setattr(status_time, "_time_status", lambda program, **_: program)
+    monkeypatch.setattr(sys, "argv", ["status-time", "--against", "earlier"])
+    assert status_time.main() == exit_code
+
+
 @pytest.mark.parametrize(
     ("before", "now", "is_slower"),
     [(1.0, 1.9, False), (1.0, 2.1, True), (0.05, 0.2, False), (9.0, 1.0, False)],

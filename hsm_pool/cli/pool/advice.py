@@ -6,7 +6,7 @@ import shlex
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from hsm_pool.cli.common.suggestions import with_pool_options
+from hsm_pool.cli.common.suggestions import quote, with_pool_options
 from hsm_pool.client.connection import Connection
 from hsm_pool.status.findings import EFFECTS, Step, steps_of
 from hsm_pool.status.inspection import Report
@@ -56,7 +56,7 @@ def _format(connection: Connection, step: Step) -> Iterator[_Line]:
             host = connection.partitions[step.machine].endpoint.rpartition(":")[0]
             yield _Line(f"on machine {step.machine} ({host}):")
         if step.command[0] == "mhsm":  # without a directory, mhsm up would create another pool
-            command += f" --data-dir DIRECTORY_OF_MACHINE_{step.machine}"
+            command += f" --data-dir DIRECTORY_OF_MACHINE_{quote(step.machine)}"
     elif connection.is_machine_directory and _needs_a_role(step):
         command += " --data-dir OPERATOR_DIRECTORY"
     else:

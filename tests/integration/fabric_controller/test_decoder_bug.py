@@ -12,21 +12,18 @@ from fabric_controller.issuing import issue
 from fabric_controller.journal import Journal
 from fabric_controller.work import Issuer, RollOut, Verb, goal_entry
 from hsm_pool.partition.firmware.slots import Slots
+from tests.support.codec_bugs import SCOPE, with_faulty_decoder
 from tests.support.firmware import edited_sources, release, versions
 from tests.support.running_pool import mhsm, until
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full, pytest.mark.timeout(600)]
-
-SCOPE = "/keys/payroll"
-LINE = "                scope=entry.scope,"
-BUG = f'scope=entry.scope if entry.scope != "{SCOPE}" else int(entry.scope),'
 
 
 @pytest.mark.parametrize("serving", [1, 0])
 def test_a_patch_repairs_partitions_that_cannot_read_a_record(make_pool, tmp_path, serving):
     pool = make_pool(attended=False, options=("--activate", "--testing"))
     at = ("--data-dir", str(pool.directory))
-    sources = edited_sources(tmp_path, "hsm_pool/partition/store/codec.py", LINE, BUG)
+    sources = with_faulty_decoder(tmp_path)
     release(pool.directory, "--sources", str(sources))
     for index in ("1", "2") if serving else ("0", "1", "2"):
         mhsm("fabric", "patch", "1", "--partition", index, *at)

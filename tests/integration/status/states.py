@@ -29,7 +29,6 @@ from hsm_pool.partition.runtime import backup_keys
 from hsm_pool.tools.chaos.faults import FAULTS
 from hsm_pool.tools.chaos.moved_clock import moved_clock
 from mhsm.etcd.v3 import rpc_pb2
-from tests.integration.fabric_controller import test_decoder_bug as decoder_bug
 from tests.integration.status.scripted_operator import Ending
 from tests.integration.status.sites import (
     EXTERNAL_QUOTA_BYTES,
@@ -38,9 +37,9 @@ from tests.integration.status.sites import (
     OneMachine,
     ThreeMachines,
 )
-from tests.integration.store.test_unreadable_versions import faulty_writer
 from tests.support import file_damage
-from tests.support.firmware import edited_sources, release
+from tests.support.codec_bugs import SCOPE, faulty_writer, with_faulty_decoder
+from tests.support.firmware import release
 from tests.support.loopback_machines import ALL, copy
 from tests.support.running_pool import until
 from tests.support.store_access import StoreAccess
@@ -288,12 +287,10 @@ def interrupt_replacement(site, rng):
 
 def patch_a_faulty_canary(site, _):
     shutil.rmtree(site.home / "sources", ignore_errors=True)
-    sources = edited_sources(
-        site.home, "hsm_pool/partition/store/codec.py", decoder_bug.LINE, decoder_bug.BUG
-    )
+    sources = with_faulty_decoder(site.home)
     release(site.operator, "--sources", str(sources))
     assert site.fabric("mhsm-fabric patch 1 --partition 2").returncode == 0
-    site.use(f"mhsm role assignment create --role 'Crypto User' --assignee alice --scope {decoder_bug.SCOPE}")
+    site.use(f"mhsm role assignment create --role 'Crypto User' --assignee alice --scope {SCOPE}")
 
 
 def raise_corruption_alarm(site, _):

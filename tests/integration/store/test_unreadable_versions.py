@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import json
-from dataclasses import replace
 
 import pytest
 
@@ -13,9 +12,9 @@ from hsm_pool.client.locations import open_location
 from hsm_pool.errors import KeyNotFound, VersionUnreadable
 from hsm_pool.partition.core.model import version_name
 from hsm_pool.partition.core.objects.ids import ObjectId
-from hsm_pool.partition.store import codec, read_back
 from mhsm.keys.v1 import keys_pb2
 from tests.in_process.regions import InProcessRegions
+from tests.support.codec_bugs import BUGS, faulty_writer
 from tests.support.rest_client import RestClient
 from tests.support.running_pool import mhsm
 from tests.support.vault_client import VaultClient, body_of
@@ -24,21 +23,6 @@ pytestmark = pytest.mark.slow
 
 EC = {"key_type": keys_pb2.KEY_TYPE_EC, "curve": keys_pb2.CURVE_P256}
 SELF = {"issuer": {"name": "Self"}, "x509_props": {"subject": "CN=www.example.com"}}
-BUGS = {
-    "record": ("_payload_fields", lambda real, payload: real(payload) | {"origin": 99}),
-    "material": ("_encode_sealed", lambda real, sealed: real(replace(sealed, nonce=bytes(12)))),
-}
-
-
-@contextlib.contextmanager
-def faulty_writer(bug):
-    """Write as a faulty image of release 1.3 does, without a read-back."""
-    function, broken = BUGS[bug]
-    real = getattr(codec, function)
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(read_back, "_find_difference", lambda *_: "")
-        patch.setattr(codec, function, lambda given: broken(real, given))
-        yield
 
 
 @pytest.fixture(scope="module")
