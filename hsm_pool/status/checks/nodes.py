@@ -81,6 +81,8 @@ def damaged_files(observed: Observations) -> Iterator[Finding]:
         groups[_file_steps(observed, each), node].append(each)
     for (steps, node), files in groups.items():
         is_needed = any(each.stops or each.recovery is table.Recovery.REBUILT for each in files)
+        # A running node has already read its files, but one that has exited cannot start without them.
+        is_needed = is_needed or (node is not None and not observed.rows[node].responds)
         effect = observed.node_effect if is_needed else Effect.NONE
         yield Finding(Code.FILE_DAMAGED, damage.describe(files), effect, node, steps)
 
@@ -129,7 +131,8 @@ def failing_processes(observed: Observations) -> Iterator[Finding]:
 def _restore(observed: Observations, row: PartitionStatus, process: str) -> tuple[Step, ...]:
     """Return the steps for a process that keeps exiting, unless it has recovered or the cause is known."""
     if process != "store_member":
-        return () if row.responds or repairs.may_be_damaged(observed, row) else (_READ_LOG,)
+        has_damaged_file = any(table.node_of(each.name) == row.index for each in observed.files.damaged)
+        return () if row.responds or has_damaged_file or repairs.is_damaged(row) else (_READ_LOG,)
     if repairs.is_damaged(row) or not repairs.member_keeps_exiting(observed, row):
         return ()
     condition = f"if the store member's log reports damaged data in nodes/{row.index}/store:"

@@ -77,6 +77,8 @@ class Operator:
                 advice = "wait"
             elif advice and advice[1][0] in self.actions:
                 advice = "done already"
+            elif advice and not self._can_follow(*advice):
+                advice = "no person is needed"
             elif advice == previous:
                 return advice
             previous = advice
@@ -84,6 +86,11 @@ class Operator:
         raise WrongAdvice(
             f"{problem}, after {self.actions}: {json.dumps(self._status['findings'], indent=1)}"
         )
+
+    def _can_follow(self, code, steps):
+        """A step for a person that the state does not need may still be shown while a process restarts."""
+        is_routine = code in {"LOCKED", "NOT_ACTIVATED", "POOL_LOST"} and steps[0]["manual"] == "OFFICERS"
+        return not steps[0]["manual"] or is_routine or bool(self._tasks.get(code))
 
     def _first_advice(self, machine=None):
         status = self._read(self._site, machine)
@@ -128,10 +135,8 @@ class Operator:
             return Ending.EARLIER_BACKUP
         if step["manual"] and self._tasks.get(code):
             return self._tasks[code](steps)
-        if step["manual"] == "OFFICERS" and code in {"LOCKED", "NOT_ACTIVATED"}:
-            return self._convene_officers(command)
         if step["manual"]:
-            raise WrongAdvice(f"this state needs no person to do that: {code} {step}")
+            return self._convene_officers(command)
         if command[:3] == ["mhsm", "backup", "create"]:
             return self._back_up(code, steps)
         self._run(step)

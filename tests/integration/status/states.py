@@ -7,17 +7,19 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shlex
 import shutil
 import signal
 import socket
 import subprocess
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from enum import IntEnum
 from functools import partial
+from pathlib import Path
 from unittest import mock
 
 from cryptography import x509
@@ -25,6 +27,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 
 from hsm_pool.client import backup_calls
 from hsm_pool.client.connection import load_connection
+from hsm_pool.client.pool import Pool
+from hsm_pool.errors import MHSMError
 from hsm_pool.partition.runtime import backup_keys
 from hsm_pool.tools.chaos.faults import FAULTS
 from hsm_pool.tools.chaos.moved_clock import moved_clock
@@ -81,9 +85,24 @@ def chaos(name, site, rng):
     active = FAULTS[name].inject(pool, rng)
     assert active.was_injected, active.victims
     assert active.was_observed(), active.victims
-    if name == "failing-writes":
-        return {"AUDIT_UNWRITABLE": lambda _: active.revert()}
-    return None
+
+
+def fail_writes(site, rng):
+    """Only the partition's own user is sure to be allowed to change its limits."""
+    index = rng.choice(ALL)
+    process_id = site.node(index).process_ids["partition"]
+    real_ids = re.findall(r"(?m)^[UG]id:\s+(\d+)", Path(f"/proc/{process_id}/status").read_text())
+    user, group = map(int, real_ids)
+
+    def limit(size, *, check):
+        command = ["prlimit", f"--pid={process_id}", f"--fsize={size}:"]
+        subprocess.run(command, user=user, group=group, check=check)
+
+    limit(1, check=True)
+    with Pool.connect(site.operator, partition=index, timeout_seconds=2) as client, suppress(MHSMError):
+        client.get_key("keys/first")
+    # In a pair of states, the process may have exited meanwhile.
+    return {"AUDIT_UNWRITABLE": lambda _: limit("unlimited", check=False)}
 
 
 def signal_process(site, index, name, number):
@@ -286,9 +305,13 @@ def interrupt_replacement(site, rng):
 
 
 def patch_a_faulty_canary(site, _):
-    shutil.rmtree(site.home / "sources", ignore_errors=True)
+    for name in ("sources", "repository", "keys"):
+        shutil.rmtree(site.home / name, ignore_errors=True)
+    site.run("mhsm firmware new-repository --output repository --keys-output keys")
+    site.use("mhsm down")
+    site.up(options="--firmware-repository repository")
     sources = with_faulty_decoder(site.home)
-    release(site.operator, "--sources", str(sources))
+    release(site.operator, "--sources", str(sources), "--keys", str(site.home / "keys"))
     assert site.fabric("mhsm-fabric patch 1 --partition 2").returncode == 0
     site.use(f"mhsm role assignment create --role 'Crypto User' --assignee alice --scope {SCOPE}")
 
@@ -335,7 +358,8 @@ def roll_back_audit_log(site, rng):
     audit = site.node_directory(index) / "audit"
     with site.frozen(index):
         copy(audit, site.home / "older-audit")
-    site.use(*[f"mhsm key show first --partition {index}"] * 3)
+    with site.client(index) as client:
+        client.get_key("keys/first")
     site.use("mhsm audit verify")  # has the new records cosigned
     site.use("mhsm down")
     copy(site.home / "older-audit", audit)
@@ -429,7 +453,7 @@ _STATES = (
     _fault("lost-disk", "DISK_LOST", Stage.DAMAGE, damages="store"),
     _fault("damaged-log", "DISK_LOST", Stage.DAMAGE, damages="store"),
     _fault("flipped-octets", "PROCESS_FAILING MEMBER_DOWN", Stage.DAMAGE, damages="store"),
-    _fault("failing-writes", "AUDIT_UNWRITABLE", Stage.NEEDS_HEALTHY_POOL),
+    State("failing-writes", fail_writes, "AUDIT_UNWRITABLE", Stage.NEEDS_HEALTHY_POOL),
     _fault("kill-node", "", Stage.DAMAGE),
     _fault("kill-all-partitions", "LOCKED", Stage.DAMAGE, attended=(True,)),
     _fault("pause-partition", "PROCESS_PAUSED NOT_SERVING", Stage.PAUSE),
