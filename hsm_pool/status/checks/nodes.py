@@ -210,10 +210,10 @@ def clocks(observed: Observations) -> Iterator[Finding]:
     serving = [row for row in observed.rows if row.can_serve]
     skewed = [row for row in observed.rows if row.clock_skew_seconds]
     effect = observed.node_effect
-    # A write needs a second partition with a lease, unless the others have stopped renewing theirs.
-    no_two_agree = len(skewed) > 1 and all(row.responds for row in observed.rows)
-    if serving and (no_two_agree or all(row.clock_disputed for row in serving)):
+    if serving and all(row.clock_disputed for row in serving):
         effect = Effect.WRITES_FAIL
+    elif serving and (len(skewed) > 1 or all(row.clock_unconfirmed for row in serving)):
+        effect = Effect.SOME_CALLS_FAIL
     for row in skewed:
         seconds = row.clock_skew_seconds or 0.0
         direction = "ahead of" if seconds > 0 else "behind"
@@ -230,10 +230,7 @@ def clocks(observed: Observations) -> Iterator[Finding]:
             message = (
                 f"partition {row.index}: no other partition confirms its clock, so it rejects {rejected}"
             )
-            own_effect = effect
-            if effect is not Effect.WRITES_FAIL and all(each.clock_unconfirmed for each in serving):
-                own_effect = Effect.SOME_CALLS_FAIL
-            yield Finding(Code.CLOCK_UNCONFIRMED, message, own_effect, row.index)
+            yield Finding(Code.CLOCK_UNCONFIRMED, message, effect, row.index)
 
 
 def audit_logs(observed: Observations) -> Iterator[Finding]:

@@ -175,7 +175,7 @@ def test_the_newest_outdated_disks_are_chosen(order, sequences, lost_count, chos
     [
         ([{"clock_skew_seconds": 5.0, "fresh": False}], Effect.LESS_REDUNDANCY),
         ([DISPUTED | {"clock_skew_seconds": sign * 2.0} for sign in (1, -1)] + ["off"], Effect.WRITES_FAIL),
-        ([{"clock_skew_seconds": sign * 2.0, "fresh": False} for sign in (1, -1)], Effect.WRITES_FAIL),
+        ([{"clock_skew_seconds": sign * 2.0, "fresh": False} for sign in (1, -1)], Effect.SOME_CALLS_FAIL),
     ],
 )
 def test_wrong_clocks_name_their_effect(nodes, effect):
