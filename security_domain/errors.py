@@ -49,6 +49,14 @@ class KeyUnavailable(SecurityDomainError):
     """The token that holds an officer's key cannot be used. This says nothing about the share."""
 
 
+class TokenMissing(KeyUnavailable):
+    """The token is not present. It may be inserted later."""
+
+
+class WrongPin(KeyUnavailable):
+    """The token or its module rejected the PIN."""
+
+
 class InvalidShare(SecurityDomainError):
     """A share is malformed."""
 

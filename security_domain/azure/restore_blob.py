@@ -10,7 +10,8 @@ from __future__ import annotations
 
 import hmac
 import os
-from collections.abc import Sequence
+from collections.abc import Iterable, Sized
+from itertools import islice
 
 from security_domain.azure import sharing, tokens
 from security_domain.azure.document import Document, open_items, open_share
@@ -22,14 +23,14 @@ from security_domain.officers import parse_officer
 from security_domain.private_key import PrivateKey
 from security_domain.secret import Secret
 
-__all__ = ["make_restore_blob", "open_restore_blob"]
+__all__ = ["make_restore_blob", "open_restore_blob", "require_quorum"]
 
 _KEY_ID = "not used"
 
 
 def make_restore_blob(
     document: Document,
-    officers: Sequence[tuple[PrivateKey, bytes]],
+    officers: Iterable[tuple[PrivateKey, bytes]],
     exchange_certificate_der: bytes,
 ) -> bytes:
     """Create a restore blob, which transfers a security domain to the pool that is being recovered.
@@ -40,7 +41,8 @@ def make_restore_blob(
     Args:
         document: The document.
         officers: Each officer's private key and DER certificate. If there are more officers than the quorum
-            requires, the extra ones are ignored.
+            requires, the extra ones are ignored. Each key is used before the next is requested, so a
+            generator can provide one token at a time.
         exchange_certificate_der: The certificate in the target pool's transfer key. The caller must have
             verified that it comes from that pool.
 
@@ -57,12 +59,12 @@ def make_restore_blob(
             not acceptable.
     """
     exchange_key = public_key(exchange_certificate_der)
-    if len(officers) < document.required:
-        raise QuorumMissing(f"{document.required} officers are needed, got {len(officers)}")
+    if isinstance(officers, Sized):
+        require_quorum(document, len(officers))
     secrets: list[Secret] = []
     try:
         seen: set[str] = set()
-        for private_key, certificate_der in officers[: document.required]:
+        for private_key, certificate_der in islice(officers, document.required):
             officer = thumbprint(certificate_der)
             if officer in seen:
                 raise ShareRefused("this officer is listed twice", officer)
@@ -80,6 +82,12 @@ def make_restore_blob(
     finally:
         for secret in secrets:
             secret.wipe()
+
+
+def require_quorum(document: Document, officers: int) -> None:
+    """Raise QuorumMissing if this number of officers cannot decrypt the document."""
+    if officers < document.required:
+        raise QuorumMissing(f"{document.required} officers are needed, got {officers}")
 
 
 def _open_share(document: Document, private_key: PrivateKey, certificate_der: bytes) -> Secret:

@@ -38,8 +38,8 @@ from mhsm.security_domain.v1 import security_domain_pb2
 from security_domain import container, officers, submission
 from security_domain.azure import transfer_key
 from security_domain.azure.document import Document
-from security_domain.encoding import decode_lenient
-from security_domain.errors import InvalidOfficers
+from security_domain.encoding import decode, decode_lenient
+from security_domain.errors import InvalidFile, InvalidOfficers
 from security_domain.fingerprints import words
 
 _LAST_SECOND = 253_402_300_799
@@ -162,6 +162,20 @@ def read_attempt(path: Path) -> Attempt:
             bool(content.get("all_new_officers")),
             bool(content.get("new_pool")),
         )
+
+
+def require_valid_purpose(source: Path, attempt: Attempt) -> None:
+    """Exit if the fields that an officer approves are invalid. The evidence does not cover them."""
+    hint = "get the attempt file again from the administrator"
+    if attempt.purpose not in submission.PURPOSES:
+        fail(f"{source} was altered: 'purpose' must be one of {', '.join(sorted(submission.PURPOSES))}", hint)
+    try:
+        for thumbprint in attempt.new_officers:
+            decode(thumbprint, 32)
+    except InvalidFile:
+        fail(f"{source} was altered: 'new_officers' must be a list of thumbprints", hint)
+    if not 0 <= attempt.new_required <= officers.OFFICERS_MAX:
+        fail(f"{source} was altered: 'new_required' must be at most {officers.OFFICERS_MAX}", hint)
 
 
 def restart_hint(attempt: Attempt) -> str:

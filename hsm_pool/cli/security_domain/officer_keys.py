@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import functools
 import os
-from collections.abc import Callable
-from contextlib import suppress
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 from cryptography.hazmat.primitives.asymmetric import rsa
@@ -21,11 +23,15 @@ from hsm_pool.cli.security_domain.token_uri import TokenUri, is_token_uri
 from hsm_pool.errors import InvalidField
 from hsm_pool.limits import CERTIFICATE_PASSWORD_LENGTH_MAX
 from security_domain import officers, pem, saved_text
-from security_domain.errors import UnreadableFile
+from security_domain.errors import TokenMissing, UnreadableFile, WrongPin
 from security_domain.private_key import PrivateKey
 from security_domain.secret import Secret
 
+if TYPE_CHECKING:
+    from hsm_pool.cli.security_domain.token_keys import Token
+
 KeyLocation = Path | TokenUri
+_INSERTION_PROMPTS_MAX = 10
 
 
 def _parse_uri(text: str) -> TokenUri:
@@ -86,7 +92,7 @@ class PasswordFiles:
             file = self.files.get(None)
         if file is None:
             return None
-        if not dict(uri.token).keys() & {"token", "serial"}:
+        if not uri.names_token:
             fail(
                 "with --password-file, the URI must have token or serial, so no other token gets the PIN",
                 "",
@@ -150,7 +156,7 @@ def find_key(
 
 
 class KeyOnToken:
-    """An officer's key on a PKCS #11 token. It stays logged in from :meth:`load` until the command ends."""
+    """An officer's key on a PKCS #11 token. At a terminal, the officer is asked to insert a missing token."""
 
     unencrypted = None
 
@@ -162,17 +168,59 @@ class KeyOnToken:
                 "a key on a PKCS #11 token needs the package python-pkcs11",
                 "install mhsm with its extra [pkcs11]; in a checkout, run scripts/setup pkcs11-library",
             )
-        self._token = Token(uri)
+        self.uri = uri
+        self._find = functools.partial(Token, uri)
         self._passwords = passwords
         self._only_key = only_key
+        # With one key and a PIN file, the caller may be a script that expects an error.
+        self._can_wait = sys.stdin.isatty() and not (only_key and passwords.files)
+        self._token: Token | None = None
+        if only_key or not self._can_wait:  # otherwise, another officer may need the reader first
+            self.await_token("the token")
+
+    def await_token(self, description: str, is_wrong: Callable[[Token], bool] = lambda _: False) -> Token:
+        """Return the token. If the command can prompt, ask for it while it is missing or ``is_wrong``."""
+        if not self._can_wait:
+            self._token = self._token or self._find()
+            return self._token
+        for prompts_left in reversed(range(_INSERTION_PROMPTS_MAX + 1)):
+            try:
+                self._token = self._find()
+            except TokenMissing as error:
+                echo(str(error), *error.remedy.splitlines(), err=True)
+            else:
+                if not is_wrong(self._token):
+                    return self._token
+                echo(f"{self._token.name} belongs to an earlier officer", err=True)
+            if prompts_left:
+                # The input is hidden, because an officer may type the PIN too early.
+                prompt = escape(f"insert {description} and press Enter, or Ctrl-C to stop")
+                click.prompt(prompt, default="", show_default=False, hide_input=True, err=True)
+        fail(f"{description} was not inserted")
 
     def load(self) -> PrivateKey:
-        pin = Secret(self._read_pin()) if self._token.needs_pin else None
-        return click.get_current_context().with_resource(self._token.open_key(pin))
+        """Return the key. The token stays logged in until the command ends."""
+        return click.get_current_context().with_resource(self.opened())
 
-    def _read_pin(self) -> bytes:
-        token = self._token
-        pin = self._passwords.pin(token.uri, only_key=self._only_key)
+    @contextmanager
+    def opened(self) -> Iterator[PrivateKey]:
+        token = self._token or self.await_token("the token")
+        saved = self._passwords.pin(token.uri, only_key=self._only_key) if token.needs_pin else None
+        pin = Secret(self._confirm_pin(token, saved)) if token.needs_pin else None
+        with ExitStack() as stack:
+            try:
+                key = stack.enter_context(token.open_key(pin))
+            except WrongPin as error:
+                if saved and saved.decode() != saved.decode().strip():
+                    fail(
+                        f"{error}; the PIN in the file has white space around it",
+                        f"remove the white space, unless it is part of the PIN\n{error.remedy}",
+                    )
+                raise
+            yield key
+
+    def _confirm_pin(self, token: Token, pin: bytes | None) -> bytes:
+        """Return the PIN from a file if it is safe to send, or ask for one if there is no file."""
         if token.is_final_try:
             warning = f"one more wrong PIN locks {token.name}"
             if pin:

@@ -6,7 +6,11 @@ In that procedure, a quorum of officers' private keys is used on a single workst
 from __future__ import annotations
 
 import shlex
+from collections.abc import Generator
+from contextlib import closing
+from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
@@ -38,16 +42,24 @@ from hsm_pool.cli.security_domain.evidence_files import AnchorOptions, Anchors, 
 from hsm_pool.cli.security_domain.officer_keys import (
     OFFICER_FILE,
     OFFICER_KEY,
+    KeyFile,
     KeyLocation,
+    KeyOnToken,
     PasswordFiles,
     find_key,
     password_file_option,
 )
+from hsm_pool.cli.security_domain.token_uri import TokenUri
 from security_domain import container
 from security_domain.azure import document as azure_document
 from security_domain.azure.items import DOCUMENT_BYTES_MAX
-from security_domain.azure.restore_blob import make_restore_blob
+from security_domain.azure.restore_blob import make_restore_blob, require_quorum
 from security_domain.errors import SecurityDomainError, SubmissionRefused
+from security_domain.officers import parse_officer
+from security_domain.private_key import PrivateKey
+
+if TYPE_CHECKING:
+    from hsm_pool.cli.security_domain.token_keys import Token
 
 
 @click.command("restore-blob", short_help="Create a restore blob from an Azure-format file, offline.")
@@ -83,7 +95,8 @@ def restore_blob(
 
     The security domain is decrypted on this ONE machine. It is then re-encrypted to the pool's exchange
     certificate, which is in the attempt file that init-recovery wrote. That certificate's attestation
-    evidence is verified before any share is decrypted.
+    evidence is verified before any share is decrypted. At a terminal, officers can insert their cards one
+    after another in a single reader.
 
     Anyone who controls this machine can get the security domain, because the machine holds a quorum of
     private keys. Prefer submit-share, where each officer decrypts their share on their own machine.
@@ -106,9 +119,10 @@ def restore_blob(
     }
     found = [find_key(location, passwords, only_key=False) for _, location in officer_files]
     echo(*fingerprints, err=True)
-    keys = [key.load() for key in found]
+    require_quorum(parsed, len(found))
     try:
-        blob = make_restore_blob(parsed, list(zip(keys, ders, strict=True)), exchange)
+        with closing(_keys_in_turn(found, paths, ders)) as keys:
+            blob = make_restore_blob(parsed, keys, exchange)
     except SubmissionRefused as error:
         fail(
             f"{azure_file}, {files[error.officer]}: {error}",
@@ -122,6 +136,30 @@ def restore_blob(
         next_steps=f"mhsm security-domain upload --restore-blob {quote(output)} "
         f"--attempt {quote(attempt_file)}",
     )
+
+
+def _keys_in_turn(
+    keys: list[KeyFile | KeyOnToken], paths: list[Path], certificates_der: list[bytes]
+) -> Generator[tuple[PrivateKey, bytes]]:
+    """Yield each officer's key and certificate. A token is released before the next one is looked for."""
+    earlier: list[tuple[TokenUri, int]] = []
+    for key, path, der in zip(keys, paths, certificates_der, strict=True):
+        if isinstance(key, KeyFile):
+            yield key.load(), der
+            continue
+        modulus = parse_officer(der).public_key.public_numbers().n
+        # This URI may also match an earlier officer's card, which must not get this officer's PIN.
+        others = {other for uri, other in earlier if uri == key.uri or not key.uri.names_token}
+        key.await_token(f"the token of {path}", partial(_shows_only, others, modulus))
+        with key.opened() as opened:
+            yield opened, der
+        earlier.append((key.uri, modulus))
+
+
+def _shows_only(others: set[int], own: int, token: Token) -> bool:
+    """Return whether the token has a public key with one of the other moduli, and none with its own."""
+    shown = token.public_moduli() if others else set()
+    return bool(shown & others) and own not in shown
 
 
 @click.command("upload", short_help="Upload a lost pool's security domain to a new pool.")

@@ -7,6 +7,8 @@ the same length, and that key's public operation cancels the private one.
 
 from __future__ import annotations
 
+import functools
+
 from cryptography.hazmat.primitives.asymmetric import rsa
 
 from security_domain.private_key import decrypt_oaep, sign_pss
@@ -15,14 +17,19 @@ from security_domain.private_key import decrypt_oaep, sign_pss
 def remove_oaep(block: bytes, key_bits: int) -> bytes:
     """Return the message in the result of a raw decryption, or raise ValueError."""
     # A valid block starts with a zero byte, so it is smaller than every modulus of as many bytes.
-    key = rsa.generate_private_key(65537, (key_bits + 7) // 8 * 8)
+    key = _temporary_key((key_bits + 7) // 8 * 8)
     return decrypt_oaep(key, _public_operation(key, block))
 
 
 def add_pss(message: bytes, key_bits: int) -> bytes:
     """Return the block whose raw signature is a PSS signature of the message."""
-    key = rsa.generate_private_key(65537, key_bits)
+    key = _temporary_key(key_bits)
     return _public_operation(key, sign_pss(key, message))
+
+
+@functools.cache
+def _temporary_key(bits: int) -> rsa.RSAPrivateKey:
+    return rsa.generate_private_key(65537, bits)
 
 
 def _public_operation(key: rsa.RSAPrivateKey, block: bytes) -> bytes:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import shlex
 import sys
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import click
@@ -28,6 +28,7 @@ from hsm_pool.cli.security_domain.attempts import (
     require_evidence,
     require_own_pool,
     require_share,
+    require_valid_purpose,
     to_document,
 )
 from hsm_pool.cli.security_domain.ended_attempts import require_in_progress
@@ -51,6 +52,7 @@ from security_domain.azure import document as azure_document
 from security_domain.azure import submission as azure_submission
 from security_domain.azure.items import DOCUMENT_BYTES_MAX
 from security_domain.encoding import decode
+from security_domain.errors import InvalidFile, InvalidShare
 from security_domain.fingerprints import words, words_of_digest
 from security_domain.officers import Officer, parse_officer
 from security_domain.private_key import PrivateKey
@@ -127,6 +129,7 @@ def submit_share(
     submits that file later with --submission.
     """
     attempt = read_attempt(attempt_file)
+    require_valid_purpose(attempt_file, attempt)
     if submission_file:
         if domain_file or key_file or certificate_file or output:
             raise click.UsageError(
@@ -214,7 +217,7 @@ def _make_submission(
         key = _confirmed_key(
             find_key(key_file, passwords), [officer], wrong_key, lambda: confirm(_purpose_lines(attempt))
         )
-        with errors_for_file(domain_file):
+        with _errors_for_share(domain_file):
             return azure_submission.make_submission(parsed, key, certificate, *binding)
     with errors_for_file(domain_file, _DOMAIN_FILE_HINT):
         domain = container.parse(file)
@@ -222,7 +225,8 @@ def _make_submission(
         fail(
             f"{domain_file} belongs to another pool or generation than this attempt; {key_file} was not "
             "opened",
-            _RIGHT_FILE.format(partition=attempt.partition),
+            "if it is the right file, the attempt file was altered: get it again from the administrator\n"
+            + _RIGHT_FILE.format(partition=attempt.partition),
             QUORUM,
         )
     wrong_key = Failure(
@@ -233,8 +237,17 @@ def _make_submission(
     holders = [parse_officer(entry.certificate_der) for entry in domain.officers]
     lines = [f"security-domain file: {words(file)}", *_purpose_lines(attempt, file)]
     key = _confirmed_key(find_key(key_file, passwords), holders, wrong_key, lambda: confirm(lines))
-    with errors_for_file(domain_file):
+    with _errors_for_share(domain_file):
         return submission.make_submission(file, key, *binding)
+
+
+@contextmanager
+def _errors_for_share(domain_file: Path) -> Iterator[None]:
+    """The file was parsed and the key is an officer's, so only a damaged share is left to report."""
+    try:
+        yield
+    except (InvalidFile, InvalidShare) as error:
+        fail(f"{domain_file}: {error}", "the share is damaged; try another copy of the file", QUORUM)
 
 
 def _confirmed_key(

@@ -20,7 +20,7 @@ from mhsm.enclave.v1 import enclave_pb2
 from mhsm.pool.v1 import pool_pb2
 from mhsm.security_domain.v1 import security_domain_pb2
 from security_domain.fingerprints import words
-from tests.unit.cli.officer_workspace import OTHER_POOL, Workspace
+from tests.unit.cli.officer_workspace import OTHER_POOL, Workspace, damaged_shares, with_first_share
 from tests.unit.client.protocol_server import Servers
 
 pytestmark = pytest.mark.slow
@@ -194,6 +194,28 @@ def test_tokens_and_invalid_password_files_are_usage_errors(
     ended = CliRunner().invoke(mhsm, command.split())
     assert (ended.exit_code, message in ended.stderr) == (2, True), ended.stderr
     assert "hunter2" not in ended.output
+
+
+@pytest.mark.parametrize("file", ["domain-1", "azure-1"])
+@pytest.mark.parametrize(
+    ("name", "value"), [("purpose", "theft"), ("new_officers", ["?"]), ("new_required", -1)], ids=str
+)
+def test_an_altered_attempt_is_not_blamed_on_the_domain_file(
+    workspace: Workspace, file: str, name: str, value: object
+) -> None:
+    Path("attempt").write_text(json.dumps(json.loads(Path("attempt").read_text()) | {name: value}))
+    options = f"--security-domain {file} --officer-key 1.key --officer-certificate 1.crt --output out"
+    ended = workspace.share(*options.split())
+    assert ended.exit_code == 1
+    assert ended.stderr.startswith(f"mhsm: attempt was altered: '{name}' must be")
+
+
+@pytest.mark.parametrize("file", ["domain-1", "azure-1"])
+def test_submitting_a_damaged_share_exits_with_4(workspace: Workspace, file: str) -> None:
+    for share in damaged_shares(file):
+        options = "--officer-key 1.key --officer-certificate 1.crt --output out"
+        ended = workspace.share("--security-domain", with_first_share(file, share), *options.split())
+        assert (ended.exit_code, "the share is damaged" in ended.stderr) == (4, True), ended.stderr
 
 
 def test_a_certificate_given_as_the_key_is_rejected_before_the_fingerprints(workspace: Workspace) -> None:

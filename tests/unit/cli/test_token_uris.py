@@ -44,7 +44,9 @@ steps:
         ("pkcs11:hunter2?module-path=/m", "only these attributes"),
         ("pkcs11:token=a;token=hunter2?module-path=/m", "must not repeat"),
         ("pkcs11:token=%hunter2?module-path=/m", "hexadecimal"),
-        ("pkcs11:token=%ffhunter2?module-path=/m", "UTF-8"),
+        ("pkcs11:object=%ffhunter2?module-path=/m", "UTF-8"),
+        ("pkcs11:module-path=/m;token=hunter2", "module-path must follow '[?]'"),
+        ("pkcs11:token=hunter2;module-path=/m", "module-path must follow '[?]'"),
         ("pkcs11:type=cert?module-path=/m", "must be private"),
         ("pkcs11:token=hunter2", "absolute path"),
         ("pkcs11:?module-path=hunter2", "absolute path"),
@@ -57,6 +59,21 @@ def test_an_invalid_uri_is_rejected_without_being_quoted(uri, message):
     with pytest.raises(ValueError, match=message) as raised:
         token_uri.parse(uri)
     assert "hunter2" not in str(raised.value)
+
+
+def test_a_printed_uri_selects_the_same_key_and_is_safe_in_quotation_marks():
+    for byte in range(256):
+        uri = token_uri.parse(
+            f"pkcs11:token=a%{byte:02x}b;serial=%{byte:02x}1;id=%{byte:02x}?module-path=/a%20b"
+        )
+        assert token_uri.parse(uri.canonical()) == uri
+        assert not set(uri.canonical()) & set("' ")
+
+
+def test_a_pin_file_applies_to_a_uri_with_padding_or_a_link_to_the_module(tmp_path):
+    (tmp_path / "link").symlink_to("/module.so")
+    assert token_uri.parse(f"pkcs11:token=a%20%00?module-path={tmp_path}/link") == token_uri.parse(URI)
+    assert token_uri.parse(f"{URI}.1") != token_uri.parse(URI)
 
 
 def test_a_missing_library_names_the_extra(monkeypatch):
