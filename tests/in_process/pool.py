@@ -9,13 +9,16 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from multiprocessing.process import BaseProcess
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 from hsm_pool.client import development_client
 from hsm_pool.client.data_directory import ADMISSION_POLICY
 from hsm_pool.common import settings
+from hsm_pool.node.provisioning import payment_settings
 from hsm_pool.node.provisioning.layout import NewPool, provision
 from hsm_pool.node.provisioning.machines import Machines, operators_connection, remote_entry
+from hsm_pool.node.supervisor_jobs import connection_file
 from hsm_pool.partition.attestation import admission_policy
 from hsm_pool.partition.core.model import Record, RecordName, checkpoint_name
 from hsm_pool.partition.server import PartitionServer
@@ -44,10 +47,12 @@ class Clock:
 class InProcessPool(PoolAccess):
     """A new pool that is not activated yet. ``choices`` are fields of ``NewPool``."""
 
-    def __init__(self, directory: Path, **choices: Any) -> None:
+    def __init__(self, directory: Path, *, payment: bool = False, **choices: Any) -> None:
         super().__init__(directory)
         new = NewPool(**{"attended": True, "recoverable_days": 90, "etcd_binary": "etcd", **choices})
         provision(directory, new)
+        if payment:
+            payment_settings.store(directory, payment_settings.wanted(directory, {}))
         self.attended = new.attended
         self.clock = Clock()
         self._store: Any = MemoryStore()
@@ -138,5 +143,8 @@ class InProcessPool(PoolAccess):
         secret = development_client.client_secret(issuing_pool / "token-issuer")
         unused = Machines(("127.0.0.1", "127.0.0.2", "127.0.0.3"))
         connection = operators_connection(unused, pool, first, secret, pins.development_pin(self.directory))
+        connection |= connection_file._payment(
+            SimpleNamespace(directory=self.directory, partitions=self._settings)
+        )
         connection["rest"]["url"] = f"https://{first.rest.endpoint}"
         (self.directory / "connection.json").write_text(json.dumps(connection))

@@ -8,16 +8,16 @@ import shlex
 import shutil
 import subprocess
 import sys
-import sysconfig
 from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
 
+from tests.support.card_readers import LIBRARIES
+
 MHSM = f"{shlex.quote(sys.executable)} -m hsm_pool.cli"
 SOFTHSM = "/usr/lib/softhsm/libsofthsm2.so"
-_LIBRARIES = f"/usr/lib/{sysconfig.get_config_var('MULTIARCH')}"
-_PROGRAMS = ("softhsm2-util", "certutil", "p11tool", "bwrap", "strace")
+_PROGRAMS = ("softhsm2-util", "certutil", "p11tool", "bwrap", "strace", "swtpm", "yubico-piv-tool")
 _CHECK_KEY = """
 import sys
 from pkcs11 import Attribute, ObjectClass, lib
@@ -49,7 +49,7 @@ class OfficerMachine:
         (directory / "token").mkdir(parents=True)
         (directory / "modules").mkdir()
         (directory / "softhsm2.conf").write_text(f"directories.tokendir = {directory}/token\n")
-        module = SOFTHSM if implementation == "softhsm" else f"{_LIBRARIES}/p11-kit-proxy.so"
+        module = SOFTHSM if implementation == "softhsm" else f"{LIBRARIES}/p11-kit-proxy.so"
         self.uri = f"pkcs11:token={directory.name}?module-path={module}"
         if implementation == "softhsm":
             self._create_softhsm(directory.name)
@@ -71,7 +71,7 @@ class OfficerMachine:
     def _create_nss(self, name: str) -> None:
         # NSS takes its database's path as an argument of C_Initialize, which p11-kit's proxy supplies.
         (self.directory / "modules/nss.module").write_text(
-            f"module: {_LIBRARIES}/libsoftokn3.so\n"
+            f"module: {LIBRARIES}/libsoftokn3.so\n"
             f"x-init-reserved: configdir='sql:{self.directory}/token' dbTokenDescription='{name}'\n"
         )
         self._prepare(f"""
@@ -86,6 +86,11 @@ class OfficerMachine:
 
     def run(self, script: str, code: int = 0) -> str:
         """Run a shell script with the PIN on its standard input, and return its output."""
+        ended = self.execute(script)
+        assert ended.returncode == code, ended.stdout
+        return ended.stdout
+
+    def execute(self, script: str, *, offline: bool = True) -> subprocess.CompletedProcess[str]:
         home = self.directory
         trace = ["strace", "-f", "--seccomp-bpf", "-e", "execve", "-s", "65536", "-A", "-o", "processes"]
         sandbox = [
@@ -93,7 +98,7 @@ class OfficerMachine:
             "--dev-bind",
             "/",
             "/",
-            "--unshare-net",
+            *(["--unshare-net"] if offline else []),
             "--tmpfs",
             home.parent,
             "--bind",
@@ -114,9 +119,8 @@ class OfficerMachine:
             timeout=120,
             check=False,
         )
-        assert ended.returncode == code, ended.stdout
         assert self.pin not in ended.stdout
-        return ended.stdout
+        return ended
 
     def use_key(self, command: str, code: int = 0) -> str:
         return self.run(

@@ -44,22 +44,29 @@ def create_workspace(
 ) -> Workspace:
     officers = [*officers, other_officers[0]]
     certificates = [officer.certificate_der for officer in officers[:3]]
-    pool = TestPool(tmp_path / "pool", OTHER_POOL)
     for generation in (1, 2):
         new = domain.create("p", generation, certificates, 2)
         (tmp_path / f"domain-{generation}").write_bytes(new.file)
         azure = azure_domain.make(new.core, new.file, certificates, 2)
         (tmp_path / f"azure-{generation}").write_bytes(azure)
-    (tmp_path / "platform.crt").write_bytes(pool.platform_root.certificate_pem)
-    (tmp_path / "owner.crt").write_bytes(pool.owner_root.certificate_pem)
     for number, officer in enumerate(officers, start=1):
         (tmp_path / f"{number}.key").write_bytes(save_private_key(officer.key))
         (tmp_path / f"{number}.crt").write_bytes(certificate_pem(officer.certificate_der))
     encryption = serialization.BestAvailableEncryption(b"passphrase")
     form = (serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8)
     (tmp_path / "encrypted.key").write_bytes(officers[0].key.private_bytes(*form, encryption))
-    attempt_id, exchange_key = bytes(16), X25519PrivateKey.generate().public_key().public_bytes_raw()
-    certificate = officers[3].certificate_der
+    write_attempt(tmp_path, officers[3].certificate_der)
+    return Workspace(tmp_path, officers)
+
+
+def write_attempt(tmp_path: Path, certificate: bytes) -> X25519PrivateKey:
+    """Write an attempt with this exchange certificate, and its roots. Return the private exchange key."""
+    pool = TestPool(tmp_path / "pool", OTHER_POOL)
+    (tmp_path / "platform.crt").write_bytes(pool.platform_root.certificate_pem)
+    (tmp_path / "owner.crt").write_bytes(pool.owner_root.certificate_pem)
+    attempt_id = bytes(16)
+    private_key = X25519PrivateKey.generate()
+    exchange_key = private_key.public_key().public_bytes_raw()
     data = exchange_key_report_data(attempt_id, exchange_key, certificate)
     attempt = {
         "purpose": "new_generation",
@@ -74,7 +81,7 @@ def create_workspace(
         "evidence": encode(pool.nodes[0].attester.attest(attempt_id, data, exchange_key)),
     }
     (tmp_path / "attempt").write_text(json.dumps(attempt))
-    return Workspace(tmp_path, officers)
+    return private_key
 
 
 def check(file: str, key: str, *options: str, stdin: str = "") -> Result:

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 from array import array
+from contextlib import contextmanager
+from itertools import product
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -15,7 +18,8 @@ from hsm_pool.cli.main import mhsm
 from hsm_pool.cli.security_domain import officer_keys
 from security_domain import domain
 from security_domain.officers import certificate_der
-from tests.support.software_tokens import NEEDS_TOKENS, SOFTHSM, OfficerMachine
+from tests.support.card_readers import LIBRARIES
+from tests.support.software_tokens import MHSM, NEEDS_TOKENS, SOFTHSM, OfficerMachine
 from tests.unit.cli.officer_workspace import check, damaged_shares, with_first_share
 
 pytestmark = [*NEEDS_TOKENS, pytest.mark.slow]
@@ -27,6 +31,11 @@ def uri(attributes: str) -> str:
 
 def check_token(attributes: str, pin: str = "pin-a", file: str = "domain-1"):
     return check(file, uri(attributes), "--password-file", "-", stdin=pin)
+
+
+def check_suggestion(error: str, index: int):
+    suggested = re.findall(r"^hint: '(pkcs11:.*)'$", error, re.MULTILINE)[index]
+    return check("domain-1", suggested, "--password-file", "a.pin")
 
 
 class Cards:
@@ -78,8 +87,14 @@ def cards(workspace, officers, monkeypatch):
         Path(f"{label}.pin").write_text(f"pin-{label}\n")
     created = Cards(pkcs11)
     created.add_key("a", officers[0])
-    find = token_keys._find_token
-    monkeypatch.setattr(token_keys, "_find_token", lambda selected: created.observe(find(selected)))
+    find = token_keys.found_token
+
+    @contextmanager
+    def observed(selected):
+        with find(selected) as token:
+            yield created.observe(token)
+
+    monkeypatch.setattr(token_keys, "found_token", observed)
     monkeypatch.setattr(officer_keys, "has_terminal", lambda: False)
     yield created
     pkcs11.unload(SOFTHSM)
@@ -112,8 +127,14 @@ def test_every_selecting_attribute_is_enforced(cards):
     messages = {"object": "no RSA private key", "id": "no RSA private key", "type": "must be private"}
     for name in right:
         for value in ("7", ""):
-            assert messages.get(name, "no token matches") in run({name: value}).stderr, (name, value)
+            error = run({name: value}).stderr
+            assert messages.get(name, "no token matches") in error, (name, value)
             assert len(cards.logins) == (name in ("object", "id"))
+            if name != "type":
+                assert re.search(f"differs in {name}(;|$)", error, re.MULTILINE), error
+                assert check_suggestion(error, 0).exit_code == 0
+    for name, padding in product(right.keys() - {"object", "id", "type"}, ("%00%00", "%20%20", "%20%00")):
+        assert run({name: f"{right[name]}{padding}"}).exit_code == 0, (name, padding)
 
 
 def test_a_missing_module_and_ambiguous_uris_name_the_cause(cards, officers):
@@ -124,7 +145,42 @@ def test_a_missing_module_and_ambiguous_uris_name_the_cause(cards, officers):
     assert "must have token or serial" in check_token(f"slot-id={slot}").stderr
     assert cards.logins == []
     cards.add_key("a", officers[1], LABEL="second")
-    assert "2 RSA private keys" in check_token("token=a").stderr
+    error = check_token("token=a").stderr
+    assert "2 RSA private keys" in error
+    assert [check_suggestion(error, index).exit_code for index in (0, 1)] == [0, 0]
+
+
+def test_an_id_in_hexadecimal_is_explained(cards):
+    error = check_token("token=a;id=ff01").stderr
+    assert "each byte of an id needs its own '%'" in error
+    assert "id=%FF%01?" in error
+
+
+@pytest.mark.parametrize("label", ["a", "b"])
+def test_a_key_of_another_type_is_named_as_the_cause(cards, label):
+    options = f"--token-label {label} --pin pin-{label} --keypairgen --key-type EC:prime256v1 --id 07"
+    subprocess.run(
+        f"pkcs11-tool --module {SOFTHSM} --login {options}".split(), check=True, capture_output=True
+    )
+    cards.pkcs11.unload(SOFTHSM)
+    ended = check_token(f"token={label};id=%07", f"pin-{label}")
+    assert (ended.exit_code, "the key that matches is not an RSA key" in ended.stderr) == (1, True)
+
+
+@pytest.mark.parametrize(("implementation", "has_oaep"), [("nss", True), ("softhsm", False)])
+def test_a_software_token_removes_the_padding_itself_if_it_can(tmp_path, officers, implementation, has_oaep):
+    card = OfficerMachine(tmp_path / "card", implementation)
+    own = certificate_der((card.directory / "officer.crt").read_bytes())
+    file = domain.create("p", 1, [own, *(o.certificate_der for o in officers[1:])], 2).file
+    (card.directory / "sd").write_bytes(file)
+    name, _, module = card.uri.partition("?module-path=")
+    calls = card.run(
+        f"PKCS11SPY={module} PKCS11SPY_OUTPUT=calls {MHSM} security-domain check-share --security-domain sd "
+        f"--officer-key '{name}?module-path={LIBRARIES}/pkcs11-spy.so' --password-file - >/dev/null; "
+        "grep -o 'CKM_[A-Z0-9_]*' calls"
+    ).split()
+    assert calls[0] == "CKM_RSA_PKCS_OAEP"
+    assert ("CKM_RSA_X_509" not in calls) == has_oaep
 
 
 @pytest.mark.parametrize("file", ["domain-1", "azure-1"])

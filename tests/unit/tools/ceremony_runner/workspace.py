@@ -54,12 +54,14 @@ TERMINAL_SECONDS = 60.0
 
 
 class Terminal:
-    """A pseudo-terminal with the ceremony as its foreground process."""
+    """A pseudo-terminal with the ceremony as its foreground process, or with ``program`` if it is given."""
 
-    def __init__(self, *arguments: str) -> None:
+    def __init__(self, *arguments: str, program: str | None = None) -> None:
         self.master, slave = os.openpty()
         take_it = "import fcntl, termios\nfcntl.ioctl(0, termios.TIOCSCTTY, 0)\n"
         argv = ceremony_argv(*arguments)
+        if program:
+            argv[2] = f"import os, sys\nos.execvp({program!r}, [{program!r}, *sys.argv[1:]])"
         argv[2] = take_it + argv[2]
         self.process = subprocess.Popen(
             argv,
