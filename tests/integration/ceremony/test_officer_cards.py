@@ -304,8 +304,6 @@ def test_the_guides_recipe(readers, module, officers, terminal):
     prepare, check = tutorials.steps(tutorials.section(guide, "Prepare a PIV card"))
     card = readers.insert(PivCard(1))
     typed = terminal(prepare.commands)
-    typed.until("Enter PIN")
-    typed.type(f"{PIN}\n")
     assert typed.end() == 0, typed.shown
 
     own = certificate_der(Path("officer-1.crt").read_bytes())
