@@ -102,6 +102,7 @@ RULES: tuple[tuple[str, str], ...] = (
     ("", r"^! hint: to see whether .*\n! next: mhsm status --watch.*\n! next: mhsm help trouble\n"),
     (r'"\1": <\1>', r'"(failure_tolerance|health)": [^,}\n]+'),
     (r'\1"problems": <problems>', r'("store_members": \[[^\]]*\],[\s:]*)"problems": \[[^\]]*\]'),
+    (r'"findings": <findings>', r'"findings": \[(?:\]|(?s:.*?)\n[: ]{1,3}\](?=\n[: ]{0,2}\}))'),
     # Depends on who started the pool and which users are available.
     (r'"users": <users>', r'"users": \{[^{}]*\{[^{}]*\}[^{}]*\}'),
     # Fields of JSON.
