@@ -192,8 +192,9 @@ def _report_outage(
     report = inspect_as_observer(connection)
     if report.outage is None:
         return
-    steps = advice.next_steps(connection, report)
-    failure = Failure(report.outage.message, steps, UNREACHABLE, reason="NO_PARTITION_CAN_SERVE")
+    failure = Failure(report.outage.message, "", UNREACHABLE, reason="NO_PARTITION_CAN_SERVE")
+    # The constructor would add this data directory to the commands for other machines too.
+    failure.next_steps = advice.next_steps(connection, report)
     failure.details = tuple(advice.messages(report))
     if report.outage.permanent:
         raise failure
