@@ -17,9 +17,10 @@ _LOST: Final = (
     "the disk of its store member is lost or outdated: the member is down until the other two admit it"
 )
 _MAJORITY: Final = 2
+_DEFRAGMENT: Final = Step(words("etcdctl defrag --cluster"), "with the cluster's endpoints and certificates:")
 _DISARM: Final = (
     Step(text="free space in the external etcd cluster, and compact its history", manual=Manual.SPACE),
-    Step(words("etcdctl defrag --cluster"), "with the cluster's endpoints and certificates:"),
+    _DEFRAGMENT,
     Step(words("etcdctl alarm disarm")),
 )
 _FREE_SPACE: Final = Step(
@@ -36,12 +37,14 @@ def alarms(observed: Observations) -> Iterator[Finding]:
     elif any(row.store_alarm for row in rows):
         message = "etcd has reached its quota: its NOSPACE alarm blocks all writes, including lease renewals"
         # The partitions disarm the alarm of their own members.
-        steps = _DISARM if observed.health.has_external_store else ()
+        steps: tuple[Step, ...] = _DISARM if observed.health.has_external_store else ()
         effect = Effect.WRITES_FAIL if observed.serving else Effect.ALL_CALLS_FAIL
         yield Finding(Code.STORE_ALARM, message, effect, None, steps)
     elif any(row.store_full for row in rows):
         message = "the store is nearly full: writes that add data are rejected"
-        yield Finding(Code.STORE_FULL, message, Effect.WRITES_FAIL, None, (_FREE_SPACE,))
+        # The partitions defragment only their own members.
+        steps = (_FREE_SPACE, _DEFRAGMENT) if observed.health.has_external_store else (_FREE_SPACE,)
+        yield Finding(Code.STORE_FULL, message, Effect.WRITES_FAIL, None, steps)
 
 
 def rolled_back_store(observed: Observations) -> Iterator[Finding]:
