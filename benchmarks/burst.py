@@ -219,19 +219,19 @@ def measure(pool: BenchmarkPool, client: str, operation: str, size: int, case: s
 
 
 def measure_rounds(pool: BenchmarkPool, client: str, operation: str, size: int, case: str) -> dict[str, Any]:
-    """Return the round with the median rate, or the first one in which a call failed.
+    """Return the median round, or the first one in which a call failed that should have succeeded.
 
-    Only the case "all" has a target for its rate, and a single short burst can be off by a factor of two.
+    Only the cases "all" and "half" depend on a rate, and a single short burst can be off by a factor of two.
     """
     rows = []
     for _ in range(_ROUNDS):
         row = measure(pool, client, operation, size, case)
-        if case != "all" or row["outcomes"].get("ok") != size:
+        if case != "half" and (case != "all" or row["outcomes"].get("ok") != size):
             return row
         rows.append(row)
         if operation == "secret" and size > _REPEATED_WRITES_MAX:
             break
-    rows.sort(key=lambda row: row["ratio"])
+    rows.sort(key=lambda row: (row["outcomes"].get("ok", 0), row["ratio"]))
     return rows[len(rows) // 2]
 
 
