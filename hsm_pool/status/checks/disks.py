@@ -13,9 +13,7 @@ from hsm_pool.status.findings import Code, Effect, Finding, Manual, Step, words
 from hsm_pool.status.observations import Observations
 from hsm_pool.status.rows import PartitionStatus
 
-_LOST: Final = (
-    "the disk of its store member is lost or outdated: the member is down until the other two admit it"
-)
+_LOST: Final = "the disk of its store member is lost or outdated: the member stays down until it is replaced"
 _MAJORITY: Final = 2
 _DEFRAGMENT: Final = Step(words("etcdctl defrag --cluster"), "with the cluster's endpoints and certificates:")
 _DISARM: Final = (
@@ -49,7 +47,7 @@ def alarms(observed: Observations) -> Iterator[Finding]:
 
 def rolled_back_store(observed: Observations) -> Iterator[Finding]:
     ahead = [row for row in observed.rows if row.ahead_of_store]
-    if not ahead:
+    if not ahead or _disks_to_accept(observed):  # without a majority, the store has no data yet
         return
     node = _newest(ahead).index
     message = (
@@ -65,7 +63,7 @@ def rolled_back_store(observed: Observations) -> Iterator[Finding]:
                 f"evidence. To accept the loss of the changes that only partition {node} has seen:"
             )
             steps = (repairs.fabric(observed, f"replace {node}", text, discards_data=True),)
-    elif len(ahead) < len(observed.rows) and not _disks_to_accept(observed):
+    elif len(ahead) < len(observed.rows):
         text = (
             "do not replace a partition; stop each machine, copy its data directory, "
             'and follow "If an older image has voted"'
@@ -94,7 +92,7 @@ def lost_disks(observed: Observations) -> Iterator[Finding]:
         yield Finding(Code.DISK_LOST, message, Effect.ALL_CALLS_FAIL)
     for row in filter(is_cut_off, intact):
         message = f"partition {row.index} does not respond, and may have the only copy of the newest data"
-        yield Finding(Code.DISK_LOST, message, Effect.ALL_CALLS_FAIL, row.index)
+        yield Finding(Code.PARTITION_UNREACHABLE, message, Effect.ALL_CALLS_FAIL, row.index)
 
 
 def lost_majority(observed: Observations) -> Iterator[Finding]:

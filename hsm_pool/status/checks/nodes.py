@@ -243,8 +243,10 @@ def audit_logs(observed: Observations) -> Iterator[Finding]:
             effect = Effect.SOME_CALLS_FAIL if observed.serving else Effect.ALL_CALLS_FAIL
             yield Finding(Code.AUDIT_UNWRITABLE, message, effect, node, (step,))
         elif row.audit_failure:
-            step = Step(words("mhsm audit verify"), manual=Manual.REVIEW)
-            yield Finding(Code.AUDIT_NOT_COSIGNED, message, Effect.NONE, node, (step,))
+            verify = Step(words("mhsm audit verify"), manual=Manual.REVIEW)
+            text = f"if that log is an older copy, move nodes/{node}/audit away while its node is stopped"
+            new_log = Step(text=text, machine=observed.machine_of(node), manual=Manual.FILES)
+            yield Finding(Code.AUDIT_NOT_COSIGNED, message, Effect.NONE, node, (verify, new_log))
 
 
 def _problems(observed: Observations, *components: str) -> list[Problem]:

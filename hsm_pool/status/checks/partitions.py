@@ -96,7 +96,11 @@ def _firmware_steps(observed: Observations, row: PartitionStatus) -> tuple[Step,
     # The remedy for other faults depends on details that the controller has.
     steps = steps or (repairs.fabric(observed, "status"),)
     if len(observed.serving) == 1:
-        return (*steps, _BACK_UP_NOW)
+        steps = (*steps, _BACK_UP_NOW)
+    if row.cause == FaultCause.UNREADABLE_RECORD and len(observed.serving) < 2:
+        # Faulty firmware may also have written a record that no firmware can read.
+        text = "if no firmware can read the record, recover the pool in a new one, from a backup"
+        steps = (*steps, replace(remedies.RECOVER, text=text))
     return steps
 
 
@@ -106,7 +110,7 @@ def decoder_steps(observed: Observations) -> tuple[Step, ...]:
     if rollback := _rollback(observed, text):
         return rollback
     if observed.files.firmware.versions or observed.is_one_machine:
-        return (Step(words("mhsm firmware release"), text + canary.PATCH.clause, manual=Manual.FIRMWARE),)
+        return (Step(text=text + canary.PATCH.clause, manual=Manual.FIRMWARE),)
     return ()
 
 

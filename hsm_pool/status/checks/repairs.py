@@ -67,5 +67,6 @@ def replacement(observed: Observations, node: int, text: str = "") -> tuple[Step
     if not others_suffice(observed, node) or any(row.ahead_of_store for row in observed.rows):
         return ()
     if observed.rows[node].state == "SERVING":  # through the other etcd members
-        return fabric(observed, f"drain {node}", text), fabric(observed, f"replace {node}")
+        drain = fabric(observed, f"drain {node}", text)
+        return drain, fabric(observed, f"replace {node}", "then replace it instead of resuming it:")
     return (fabric(observed, f"replace {node}", text),)

@@ -41,7 +41,7 @@ def test_a_patch_repairs_partitions_that_cannot_read_a_record(make_pool, tmp_pat
         advice.insert(0, ("up",))
     for command in advice:
         printed = mhsm(*command, *at, check=False).stderr
-        assert "mhsm firmware release" in printed.partition("mhsm help recovery")[0], printed
+        assert 0 <= printed.find("mhsm firmware release") < printed.find("mhsm help recovery"), printed
 
     mhsm("fabric", "patch", "2", *at)
     assert versions(pool.directory) == [2, 2, 2]

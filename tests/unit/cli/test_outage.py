@@ -112,8 +112,8 @@ def test_a_start_waits_until_it_is_known_whether_the_pool_serves(
     [
         ([SERVING, SERVING, STOPPED], [0, 0, 1], ["fabric rollback"]),
         ([SERVING, SERVING, STOPPED], [2, 2, 1], ["fabric patch"]),
-        ([SERVING, STOPPED, STOPPED], [0, 1, 1], ["fabric patch", "backup create"]),
-        ([STOPPED] * 3, [1, 1, 1], ["fabric patch"]),
+        ([SERVING, STOPPED, STOPPED], [0, 1, 1], ["fabric patch", "backup create", "help recovery"]),
+        ([STOPPED] * 3, [1, 1, 1], ["fabric patch", "help recovery"]),
         ([SERVING, SERVING, UNREADABLE], [0, 0, 1], ["fabric rollback", "backup create"]),
         ([SERVING, UNREADABLE, UNREADABLE], [0, 1, 1], ["fabric patch", "backup create"]),
         ([SERVING, UNREADABLE, reporting("DRAINED")], [0, 0, 1], ["fabric resume", "backup create"]),
