@@ -16,7 +16,7 @@ from hsm_pool.tools.chaos.under_test import PoolUnderTest
 from tests.support.loopback_machines import ALL, LoopbackMachines, copy
 from tests.support.running_pool import ROOT, until
 
-EXTERNAL_QUOTA_BYTES = 16 * 1024 * 1024
+EXTERNAL_QUOTA_BYTES = 32 * 1024 * 1024
 
 
 class ThreeMachines(LoopbackMachines):

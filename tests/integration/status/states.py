@@ -330,12 +330,12 @@ def raise_corruption_alarm(site, _):
 
 
 def fill_external_store(share, site, _):
-    """Another user of the cluster fills it. Below etcd's quota, the pool must know that quota to notice."""
+    """Another user of the cluster fills it. To stop short of the alarm, the pool gets half of the quota."""
     if share < 1:
         site.use("mhsm down")
         for file in site.operator.glob("nodes/?/partition.json"):
             settings = json.loads(file.read_text())
-            settings["store"]["quota_bytes"] = EXTERNAL_QUOTA_BYTES
+            settings["store"]["quota_bytes"] = EXTERNAL_QUOTA_BYTES // 2
             file.write_text(json.dumps(settings))
         site.up()
     value = "x" * (EXTERNAL_QUOTA_BYTES // 32)
@@ -526,7 +526,7 @@ _STATES = (
     State("faulty-canary", patch_a_faulty_canary, "FIRMWARE_FAULTY", **_ONE, **_UNATTENDED),
     State("corruption-alarm", raise_corruption_alarm, "STORE_CORRUPT", **_ONE),
     State("external-store-alarm", partial(fill_external_store, 1.25), "STORE_ALARM", **_EXTERNAL),
-    State("external-store-nearly-full", partial(fill_external_store, 0.72), "STORE_FULL", **_EXTERNAL),
+    State("external-store-nearly-full", partial(fill_external_store, 0.4), "STORE_FULL", **_EXTERNAL),
     State("older-audit-log", roll_back_audit_log, "AUDIT_NOT_COSIGNED", **_ONE, **_UNATTENDED),
     State("certificate-expires", let_certificate_expire, "CERTIFICATES_EXPIRING", **_ONE),
     State("region-link-cut", cut_region_link, "REGION_DEGRADED", pools=2, **_ONE, **_UNATTENDED),
