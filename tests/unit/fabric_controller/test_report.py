@@ -157,7 +157,7 @@ QUARANTINED = replace(OLD, state=State.QUARANTINED, fresh=False)
         ((PROVISIONED, PROVISIONED, PROVISIONED), "mhsm status"),
         ((LOCKED, LOCKED, LOCKED), "mhsm security-domain init-recovery --output attempt.json"),
         ((DRAINED, LOCKED, LOCKED), "mhsm-fabric resume 0"),
-        ((OLD, OLD, LOCKED), "mhsm-fabric replace 2"),
+        ((OLD, OLD, LOCKED), "mhsm status"),
         ((OLD, OLD, QUARANTINED), "mhsm status"),
         ((OLD, OLD, DRAINED), "mhsm-fabric resume 2"),
         ((OLD, OLD, REPLACED), "mhsm-fabric replace 2"),

@@ -16,10 +16,12 @@ HEALING = Status(PartitionState.HEALING)
 QUARANTINED = Status(PartitionState.QUARANTINED)
 
 
-def serving(*, leased):
+def serving(*, leased, disputed=False):
     snapshot = SimpleNamespace(state=State())
     replica = SimpleNamespace(
-        snapshot=snapshot, lease=SimpleNamespace(drained=False, is_available=lambda: leased)
+        clock=SimpleNamespace(is_disputed=lambda: disputed),
+        snapshot=snapshot,
+        lease=SimpleNamespace(drained=False, is_available=lambda: leased),
     )
     return Status(PartitionState.SERVING, runtime=SimpleNamespace(replica=replica))
 
@@ -49,6 +51,10 @@ def observe(tmp_path, monkeypatch):
 def test_the_port_stays_open_until_the_first_lease(observe, before):
     assert observe(before, HEALING, NO_LEASE, LEASED, NO_LEASE) == ["open", "open", "open", "ready", "closed"]
     assert observe(before, HEALING, NO_LEASE, LEASED, index=1) == ["closed", "closed", "closed", "ready"]
+
+
+def test_a_partition_whose_clock_is_disputed_is_not_ready(observe):
+    assert observe(serving(leased=True, disputed=True), LEASED) == ["open", "ready"]
 
 
 def test_the_port_closes_if_no_lease_arrives(observe):
