@@ -194,8 +194,8 @@ class KeyOnToken:
                 echo(f"{self._token.name} belongs to an earlier officer", err=True)
             if prompts_left:
                 # The input is hidden, because an officer may type the PIN too early.
-                prompt = escape(f"insert {description} and press Enter, or Ctrl-C to stop")
-                click.prompt(prompt, default="", show_default=False, hide_input=True, err=True)
+                prompt = f"insert {description} and press Enter, or Ctrl-C to stop"
+                click.prompt(escape(prompt), default="", show_default=False, hide_input=True, err=True)
         fail(f"{description} was not inserted")
 
     def load(self) -> PrivateKey:
