@@ -130,16 +130,28 @@ def blocked_fallbacks(observed: Observations) -> Iterator[Finding]:
 
 
 def too_many_damaged(observed: Observations) -> Iterator[Finding]:
-    damaged = [str(row.index) for row in observed.rows if repairs.is_damaged(row)]
+    damaged = [row for row in observed.rows if repairs.may_be_damaged(observed, row)]
     # On three machines, a backup of a store that was rolled back would lack data that can still be saved.
     has_newer_data = not observed.is_one_machine and any(row.ahead_of_store for row in observed.rows)
-    if len(damaged) > 1 and observed.serving and not has_newer_data:
-        message = (
-            f"partitions {', '.join(damaged)} must be replaced, but a replacement needs two intact nodes"
-        )
-        yield Finding(
-            Code.CANNOT_REPLACE, message, Effect.LESS_REDUNDANCY, None, (_BACK_UP_NOW, remedies.RECOVER)
-        )
+    if not damaged or not observed.serving or has_newer_data:
+        return
+    named = ", ".join(str(row.index) for row in damaged)
+    failed_elsewhere = [
+        row.index for row in observed.rows if not (row.is_here or repairs.works(observed, row))
+    ]
+    steps: tuple[Step, ...]
+    if len(damaged) > 1:
+        message = f"partitions {named} must be replaced, but a replacement needs two intact nodes"
+        steps = (_BACK_UP_NOW, remedies.RECOVER)
+    elif failed_elsewhere and not repairs.is_damaged(damaged[0]):
+        # Each of two machines may see only its own damage, and would keep referring to the other.
+        other = failed_elsewhere[0]
+        message = f"partition {named} cannot be replaced until node {other} works"
+        text = f"only if partition {other} cannot be replaced either, {_BACK_UP_NOW.text}"
+        steps = (repairs.status_on(other), replace(_BACK_UP_NOW, text=text), remedies.RECOVER)
+    else:
+        return
+    yield Finding(Code.CANNOT_REPLACE, message, Effect.LESS_REDUNDANCY, None, steps)
 
 
 def leases(observed: Observations) -> Iterator[Finding]:

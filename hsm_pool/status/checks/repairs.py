@@ -33,6 +33,7 @@ def is_damaged(row: PartitionStatus) -> bool:
 
 
 def may_be_damaged(observed: Observations, row: PartitionStatus) -> bool:
+    """Like :func:`is_damaged`, but include the signs that only the node's own machine sees."""
     files = observed.files
     rebuilt = (each for each in files.damaged if each.recovery is table.Recovery.REBUILT)
     if any(each.directory == files.directory and table.node_of(each.name) == row.index for each in rebuilt):
@@ -52,14 +53,15 @@ def member_health(observed: Observations, node: int) -> MemberHealth:
     return next((each.health for each in members if each.index == node), MemberHealth.UNKNOWN)
 
 
-def others_suffice(observed: Observations, node: int) -> bool:
-    """Return whether the pool accepts a replacement: both other partitions serve, and their members work."""
+def works(observed: Observations, row: PartitionStatus) -> bool:
+    """Return whether a node's partition serves, and its etcd member votes."""
     failed = {MemberHealth.UNREACHABLE, MemberHealth.NO_QUORUM}
-    return all(
-        row.can_serve and not row.store_disk_lost and member_health(observed, row.index) not in failed
-        for row in observed.rows
-        if row.index != node
-    )
+    return row.can_serve and not row.store_disk_lost and member_health(observed, row.index) not in failed
+
+
+def others_suffice(observed: Observations, node: int) -> bool:
+    """Return whether the pool accepts the replacement of a node."""
+    return all(works(observed, row) for row in observed.rows if row.index != node)
 
 
 def replacement(observed: Observations, node: int, text: str = "") -> tuple[Step, ...]:

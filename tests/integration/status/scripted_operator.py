@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import shlex
 import shutil
-import subprocess
 import time
 from enum import Enum
 
@@ -16,6 +15,7 @@ from tests.support.retries import report_retry
 from tests.upgrade.stored_pool import ACTIVATION
 
 _PATIENCE_SECONDS = 60
+_POLL_SECONDS = 0.5
 _ACTIONS_MAX = 12
 
 
@@ -53,6 +53,7 @@ class Operator:
         self._read = read
         self._patience = patience
         self._status = {}
+        self._findings = {}
         self.actions = []
 
     def follow(self):
@@ -82,33 +83,41 @@ class Operator:
             elif advice == previous:
                 return advice
             previous = advice
+            time.sleep(_POLL_SECONDS)
         problem = "a step has no effect" if previous == "done already" else "no step helps"
-        raise WrongAdvice(
-            f"{problem}, after {self.actions}: {json.dumps(self._status['findings'], indent=1)}"
-        )
+        raise WrongAdvice(f"{problem}, after {self.actions}: {json.dumps(self._findings)}")
 
     def _can_follow(self, code, steps):
         """A step for a person that the state does not need may still be shown while a process restarts."""
         is_routine = code in {"LOCKED", "NOT_ACTIVATED", "POOL_LOST"} and steps[0]["manual"] == "OFFICERS"
         return not steps[0]["manual"] or is_routine or bool(self._tasks.get(code))
 
-    def _first_advice(self, machine=None):
-        status = self._read(self._site, machine)
-        if machine is None:
-            self._status = status
-        findings = [each for each in status["findings"] if each["steps"]]
+    def _first_advice(self):
+        seen = {}
+        advice = self._advice_on(None, seen)
+        self._status = seen[None]
+        self._findings = {str(machine): status["findings"] for machine, status in seen.items()}
+        return advice
+
+    def _advice_on(self, machine, seen):
+        """A step that reads another machine's status continues there. ``seen`` collects the statuses."""
+        seen[machine] = self._read(self._site, machine)
+        findings = [each for each in seen[machine]["findings"] if each["steps"]]
         for finding in findings:
             self._check(finding)
         for finding in findings:
+            code = finding["code"]
             step = finding["steps"][0]
-            if step["manual"] == "WAIT" or (
-                finding["effect"] == "NONE" and finding["code"] not in self._tasks
-            ):
+            if step["manual"] == "WAIT" or (finding["effect"] == "NONE" and code not in self._tasks):
                 continue
             if step["command"] != ["mhsm", "status"]:
-                return finding["code"], finding["steps"]
-            # Only that machine can see the cause. If it sees none, the problem is about to end.
-            return self._first_advice(step["machine"]) if machine is None else None
+                return code, finding["steps"]
+            other = step["machine"]
+            if other not in seen and (advice := self._advice_on(other, seen)):
+                return advice
+            # The next step applies "only if that partition cannot be replaced either".
+            if code == "CANNOT_REPLACE" and any(each["code"] == code for each in seen[other]["findings"]):
+                return code, finding["steps"][1:]
         return None
 
     def _check(self, finding):
@@ -153,7 +162,7 @@ class Operator:
     def _back_up(self, code, steps):
         shutil.rmtree(self._site.home / "DIRECTORY", ignore_errors=True)
         self._run(steps[0])
-        if steps[-1]["command"] == ["mhsm", "help", "recovery"]:
+        if code == "CANNOT_REPLACE":
             return Ending.BACKUP
         return self._tasks[code](steps)
 
@@ -171,8 +180,6 @@ class Operator:
         site = self._site
         command = step["command"]
         line = shlex.join(command)
-        if command[0] == "kill":
-            return subprocess.run(["sh", "-c", line], capture_output=True, text=True, check=False)
         if command[0] == "mhsm-fabric":
             assert step["machine"] == (0 if site.has_machines else None)
             return site.fabric(line)

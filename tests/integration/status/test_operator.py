@@ -26,6 +26,7 @@ def marks_of(incident):
     (state,) = incident.states
     if incident not in GATE:
         yield pytest.mark.full
+        yield pytest.mark.independent
     if incident.site != "InProcess":
         yield pytest.mark.pool(count=state.pools)
     if incident.site == "ExternalStore":
@@ -59,6 +60,7 @@ def test_the_advice_leads_out_of_a_state(incident, parent, tmp_path, make_api_po
 
 @pytest.mark.pool
 @pytest.mark.soak
+@pytest.mark.independent
 @pytest.mark.parametrize("number", range(PAIRS))
 def test_the_advice_leads_out_of_two_states(number, parent, seed):
     incident = random.Random(seed).sample(incidents.pairs(), PAIRS)[number]
