@@ -27,7 +27,6 @@ from hsm_pool.console.clients import ADMINISTRATOR, Clients
 from hsm_pool.console.problems import EXPECTED, Problem, problem_of
 from hsm_pool.status import inspection, redundancy
 from hsm_pool.status.findings import Finding
-from hsm_pool.status.observations import Files
 from hsm_pool.status.partitions import process_state
 from hsm_pool.status.rows import PartitionStatus
 
@@ -168,7 +167,7 @@ class Monitor:
 
     def _run(self) -> None:
         meter = _Meter()
-        files = _RecentFiles()
+        files = inspection.RecentFiles(_FILES_SECONDS)
         previous = None
         try:
             while time.monotonic() < self._wanted_until:
@@ -188,7 +187,7 @@ class Monitor:
             with self._changed:
                 self._thread, self._is_current = None, False
 
-    def _sample(self, meter: _Meter, files: _RecentFiles) -> Sample:
+    def _sample(self, meter: _Meter, files: inspection.RecentFiles) -> Sample:
         try:
             connection = self._clients.connection()
             pool = self._clients.pool(ADMINISTRATOR, _CALL_SECONDS)
@@ -295,20 +294,6 @@ def _commands(directory: Path) -> tuple[Mapping[str, Any], ...]:
         }
         for entry in sent[:_COMMANDS_SHOWN]
     )
-
-
-class _RecentFiles:
-    """Limits how often the data directory is checked, because that reads every key and certificate."""
-
-    def __init__(self) -> None:
-        self._files: Files | None = None
-        self._read_at = 0.0
-
-    def read(self, connection: Connection) -> Files:
-        if self._files is None or time.monotonic() - self._read_at > _FILES_SECONDS:
-            self._files = inspection.read_files(connection)
-            self._read_at = time.monotonic()
-        return self._files
 
 
 class _Meter:

@@ -62,12 +62,11 @@ class Effect(StrEnum):
     ALL_CALLS_FAIL = "ALL_CALLS_FAIL"
 
 
-EFFECTS: Final = {
+_EFFECTS: Final = {
     Effect.SOME_CALLS_FAIL: "some calls fail",
     Effect.WRITES_FAIL: "writes fail",
     Effect.STALE_DATA: "clients get outdated data",
 }
-"""The effects in words, except those that the views' other lines already show."""
 
 
 class Manual(StrEnum):
@@ -113,6 +112,11 @@ def words(command: str) -> tuple[str, ...]:
 def steps_of(findings: Iterable[Finding]) -> list[Step]:
     """Return all steps in order. Several findings can have the same remedy, which is listed once."""
     return list(dict.fromkeys(step for finding in findings for step in finding.steps))
+
+
+def effects_of(findings: Iterable[Finding]) -> list[str]:
+    """Return the effects in words, except those that the views' other lines already show."""
+    return list(dict.fromkeys(_EFFECTS[each.effect] for each in findings if each.effect in _EFFECTS))
 
 
 def as_text(steps: Iterable[Step]) -> str:

@@ -33,7 +33,7 @@ class Report:
 
 
 def inspect(pool: Pool, connection: Connection, files: Files | None = None) -> Report:
-    """Diagnose a pool. A caller that polls can pass a recent result of :func:`read_files`."""
+    """Diagnose a pool. A caller that polls can pass the result of :meth:`RecentFiles.read`."""
     rows = read_status_rows(pool, connection)
     health = redundancy.check(pool, connection, rows)
     in_progress, restore = _read_activity(pool, connection, rows)
@@ -46,7 +46,7 @@ def inspect(pool: Pool, connection: Connection, files: Files | None = None) -> R
         paused=list(paused_processes(connection)),
         cloud_failures=process_failures.cloud_failures(connection, process_failures.FAILURES_SHOWN),
         controller_silent_seconds=controller_silent_seconds(connection),
-        controller_process_id=controller if process_state(controller) == "running" else None,
+        controller_runs=process_state(controller) == "running",
         startup_message=""
         if any(row.responds for row in rows)
         else process_facts.startup_message(connection),
@@ -75,6 +75,21 @@ def read_files(connection: Connection) -> Files:
         near_expiry(Path(connection.client_ca_file)),
         min(filter(None, servers), default=None),
     )
+
+
+class RecentFiles:
+    """Limits how often the data directory is checked, because that reads every key and certificate."""
+
+    def __init__(self, interval_seconds: float) -> None:
+        self._interval_seconds = interval_seconds
+        self._files: Files | None = None
+        self._read_at = 0.0
+
+    def read(self, connection: Connection) -> Files:
+        if self._files is None or time.monotonic() - self._read_at > self._interval_seconds:
+            self._files = read_files(connection)
+            self._read_at = time.monotonic()
+        return self._files
 
 
 def near_expiry(certificate_file: Path) -> date | None:
@@ -130,15 +145,10 @@ def paused_processes(connection: Connection) -> Iterator[PausedProcess]:
     local = [entry for entry in connection.partitions if entry.is_here]
     if not local:
         return
-    shared = {
-        "supervisor": connection.supervisor_process_id,
-        "fabric_controller": connection.fabric_controller.get("process_id"),
-        "token_issuer": (connection.token_issuer or {}).get("process_id"),
-    }
     for node, process_ids in [
         *((entry.index, entry.process_ids) for entry in local),
-        (local[0].index, shared),
+        (local[0].index, process_facts.shared_process_ids(connection)),
     ]:
         for name, process_id in process_ids.items():
             if process_id and process_state(process_id) == "paused":
-                yield PausedProcess(name, node, process_id)
+                yield PausedProcess(name, node)

@@ -23,7 +23,6 @@ class PausedProcess(NamedTuple):
     """A key of a row's ``process_ids``, or "supervisor", "fabric_controller" or "token_issuer"."""
     node: int
     """For a process that all nodes of a machine share, the first of them."""
-    process_id: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,8 +48,8 @@ class Observations:
     cloud_failures: Mapping[str, str] = field(default_factory=dict)
     controller_silent_seconds: int | None = None
     """The age of the controller's status file, if it is on this machine."""
-    controller_process_id: int | None = None
-    """Set only while it runs on this machine."""
+    controller_runs: bool = False
+    """Whether it runs on this machine, and is not paused."""
     startup_message: str = ""
     ceremonies: Mapping[int, Ceremony] = field(default_factory=dict)
     restore: Restore | None = None

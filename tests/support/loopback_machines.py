@@ -193,7 +193,8 @@ class LoopbackMachines:
             for line in self.status().stderr.splitlines():
                 command = line.removeprefix("next: ")
                 if command.startswith("mhsm-fabric"):
-                    assert "--data-dir" not in command, "the controller cannot use the operator's directory"
+                    command, _, directory = command.partition(" --data-dir ")
+                    assert directory == "DIRECTORY_OF_MACHINE_0"
                     commands[command] = self.fabric(command)
                 elif command.startswith("mhsm security-domain init-recovery"):
                     (self.home / "attempt.json").unlink(missing_ok=True)

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from hsm_pool.cli.common.suggestions import quote, with_pool_options
 from hsm_pool.client.connection import Connection
-from hsm_pool.status.findings import EFFECTS, Step, steps_of
+from hsm_pool.status.findings import Step, effects_of, steps_of
 from hsm_pool.status.inspection import Report
 
 
@@ -19,9 +19,7 @@ class _Line(NamedTuple):
 
 def messages(report: Report) -> Iterator[str]:
     yield from (finding.message for finding in report.findings)
-    for effect in dict.fromkeys(finding.effect for finding in report.findings):
-        if effect in EFFECTS:
-            yield f"effect: {EFFECTS[effect]}"
+    yield from (f"effect: {effect}" for effect in effects_of(report.findings))
 
 
 def labeled_lines(connection: Connection, report: Report) -> list[str]:
@@ -38,8 +36,7 @@ def next_steps(connection: Connection, report: Report) -> str:
 
 
 def _lines(connection: Connection, report: Report) -> list[_Line]:
-    lines = (line for step in steps_of(report.findings) for line in _format(connection, step))
-    return list(dict.fromkeys(lines))
+    return [line for step in steps_of(report.findings) for line in _format(connection, step)]
 
 
 def _format(connection: Connection, step: Step) -> Iterator[_Line]:
@@ -50,13 +47,9 @@ def _format(connection: Connection, step: Step) -> Iterator[_Line]:
         return
     command = shlex.join(step.command)
     if step.machine is not None and not connection.partitions[step.machine].is_here:
-        if step.command[0] == "mhsm-fabric":
-            yield _Line("run the controller's commands on the first machine, with its data directory")
-        else:
-            host = connection.partitions[step.machine].endpoint.rpartition(":")[0]
-            yield _Line(f"on machine {step.machine} ({host}):")
-        if step.command[0] == "mhsm":  # without a directory, mhsm up would create another pool
-            command += f" --data-dir DIRECTORY_OF_MACHINE_{quote(step.machine)}"
+        host = connection.partitions[step.machine].endpoint.rpartition(":")[0]
+        yield _Line(f"on machine {step.machine} ({host}):")
+        command += f" --data-dir DIRECTORY_OF_MACHINE_{quote(step.machine)}"
     elif connection.is_machine_directory and _needs_a_role(step):
         command += " --data-dir OPERATOR_DIRECTORY"
     else:

@@ -16,11 +16,26 @@ from hsm_pool.cli.common.suggestions import given_data_directory
 from hsm_pool.client.connection import NoConnection, load_running
 from hsm_pool.client.data_directory import DirectoryRefused, local_nodes, pool_settings
 from hsm_pool.limits import PARTITIONS
-from hsm_pool.node.supervision.process_facts import local_supervisor, signal_own, supervisor_process_id
+from hsm_pool.node.supervision.process_facts import (
+    local_supervisor,
+    shared_process_ids,
+    signal_own,
+    supervisor_process_id,
+)
 from hsm_pool.tools.reuse.slots import Slot
 
 _DOWN_SECONDS = 40.0
 _POLL_SECONDS = 0.01
+
+_TARGETS = {
+    "partition": ["partition"],
+    "store": ["store_member"],
+    "node": ["store_member", "partition"],
+    "agent": ["node_agent"],
+    "supervisor": ["supervisor"],
+    "controller": ["fabric_controller"],
+    "issuer": ["token_issuer"],
+}
 
 
 @click.command()
@@ -69,11 +84,12 @@ def _describe_local_processes(directory: Path) -> str:
 @click.argument("partition", type=click.IntRange(0, PARTITIONS - 1))
 @click.option(
     "--what",
-    type=click.Choice(["partition", "store", "node", "agent"]),
+    type=click.Choice(list(_TARGETS)),
     default="partition",
     show_default=True,
     help="Process to signal: the partition, its etcd member (store), both of them (node), or the "
-    "node agent, which also affects both.",
+    "node agent, which also affects both. The supervisor, the controller and the token issuer are those of "
+    "the partition's machine.",
 )
 @click.option(
     "--signal",
@@ -89,29 +105,28 @@ def _describe_local_processes(directory: Path) -> str:
 def kill(partition: int, what: str, signal_name: str, data_dir: Path, as_json: bool) -> None:
     """Send a signal to a partition's processes, for chaos testing. Killed processes are restarted.
 
-    Only processes started by this pool's supervisor and node agents are signaled.
+    Only processes started by this pool's supervisor and node agents are signaled. Killing the supervisor
+    stops all of them until the next "mhsm up".
     """
     try:
         connection = load_running(data_dir)
     except NoConnection as error:
         fail(str(error), "mhsm up", UNREACHABLE)
-    names = {
-        "partition": ["partition"],
-        "store": ["store_member"],
-        "node": ["store_member", "partition"],
-        "agent": ["node_agent"],
-    }[what]
-    directory = Path(connection.data_directory)
-    sent: dict[str, int] = {}
-    for name in names:
-        process_id = connection.partitions[partition].process_ids.get(name)
-        if process_id and signal_own(process_id, signal.Signals[f"SIG{signal_name}"], directory):
-            sent[name] = process_id
     entry = connection.partitions[partition]
     if not entry.is_here:
         fail(
             f"partition {partition} runs on {entry.endpoint.rpartition(':')[0]}", "run the same command there"
         )
+    directory = Path(connection.data_directory)
+    shared = shared_process_ids(connection)
+    process_ids = entry.process_ids | shared
+    sent: dict[str, int] = {}
+    for name in _TARGETS[what]:
+        process_id = process_ids.get(name)
+        if process_id and signal_own(process_id, signal.Signals[f"SIG{signal_name}"], directory):
+            sent[name] = process_id
+    if not sent and _TARGETS[what][0] in shared:
+        fail(f"the {what} is not running on this machine", "mhsm status")
     if not sent:
         fail(f"no process of partition {partition} is running", "mhsm status")
     report(

@@ -32,13 +32,14 @@ from hsm_pool.common import durations, etcd_versions
 from hsm_pool.identity import issuer_key_cache
 from hsm_pool.node.supervision import process_facts
 from hsm_pool.status import restores
-from hsm_pool.status.inspection import Report, inspect
+from hsm_pool.status.inspection import RecentFiles, Report, inspect
 from hsm_pool.status.observations import Observations
 from hsm_pool.status.rows import PartitionStatus
 
 _REFRESH_SECONDS = 0.5
 _WATCH_SECONDS = 1.0
 """The interval of --watch if the output is not a terminal, or is JSON."""
+_FILES_SECONDS = 3.0
 _PIPE_WIDTH = 200
 _WIDTH_MAX = 1000
 """A console width that is large enough for any line."""
@@ -79,8 +80,9 @@ def status(context: click.Context, watch: bool, verbose: bool, data_dir: Path, a
     with Pool(connection, connection.observer) as pool:
         if watch and not as_json:
             _watch(pool, connection, data_dir, verbose=verbose)
+        files = RecentFiles(_FILES_SECONDS)
         while True:
-            report = inspect(pool, connection)
+            report = inspect(pool, connection, files.read(connection))
             if as_json:
                 click.echo(json.dumps(_document(connection, report)))
             if not watch:
@@ -116,10 +118,11 @@ def _reload(connection: Connection, data_dir: Path) -> Connection:
 def _watch(pool: Pool, connection: Connection, data_dir: Path, *, verbose: bool) -> NoReturn:
     """Until interrupted, redraw the table on a terminal, or else print it repeatedly."""
     console = _console()
+    files = RecentFiles(_FILES_SECONDS)
 
     def view() -> RenderableType:
         current = _reload(connection, data_dir)
-        report = inspect(pool, current)
+        report = inspect(pool, current, files.read(current))
         lines = [*_lines(current, report, verbose=verbose), *advice.labeled_lines(current, report)]
         return Group(table(report.observed.rows, console), *map(Text, map(escape, lines)))
 

@@ -15,7 +15,7 @@ from hsm_pool.console.visit import Page, Visit, valid_number
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.provisioning.pool_firmware import repository_of
 from hsm_pool.partition.firmware.image import VERSION_MAX
-from hsm_pool.status.findings import EFFECTS, Code, steps_of
+from hsm_pool.status.findings import Code, effects_of, steps_of
 
 _EVENTS_SHOWN: Final = 7
 _FOR_OFFICERS: Final = frozenset({Code.NOT_ACTIVATED, Code.CEREMONY_IN_PROGRESS})
@@ -44,9 +44,7 @@ def overview(visit: Visit) -> Response:
         timeline=timeline.draw(samples, events),
         events=[(time.strftime("%H:%M:%S", time.gmtime(event.at)), event) for event in newest],
         findings=findings,
-        effects=[
-            EFFECTS[each] for each in dict.fromkeys(each.effect for each in findings) if each in EFFECTS
-        ],
+        effects=effects_of(findings),
         steps=steps_of(findings),
     )
 

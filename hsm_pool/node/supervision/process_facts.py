@@ -277,3 +277,12 @@ def _status_field(process_id: int | None, name: str, position: int) -> int | Non
     except OSError:
         return None
     return next((int(line.split()[position]) for line in lines if line.startswith(name)), None)
+
+
+def shared_process_ids(connection: Connection) -> dict[str, int | None]:
+    """Return the recorded ids of the processes that all nodes of this machine share."""
+    return {
+        "supervisor": connection.supervisor_process_id,
+        "fabric_controller": connection.fabric_controller.get("process_id"),
+        "token_issuer": (connection.token_issuer or {}).get("process_id"),
+    }

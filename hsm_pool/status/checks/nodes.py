@@ -16,7 +16,14 @@ from hsm_pool.status.process_failures import FAILURES_SHOWN, PROCESSES
 from hsm_pool.status.redundancy import CONTROLLER_SILENT_SECONDS_MAX, Problem
 from hsm_pool.status.rows import PROXIED, PartitionStatus
 
-_KILL_OPTIONS: Final = {"partition": "", "store_member": "--what store", "node_agent": "--what agent"}
+_KILL_OPTIONS: Final = {
+    "partition": "",
+    "store_member": "--what store",
+    "node_agent": "--what agent",
+    "supervisor": "--what supervisor",
+    "fabric_controller": "--what controller",
+    "token_issuer": "--what issuer",
+}
 _SHARED_PROCESSES: Final = {
     "supervisor": ("the supervisor is paused, so it restarts no process", Effect.LESS_REDUNDANCY),
     "fabric_controller": ("the fabric controller is paused", Effect.LESS_REDUNDANCY),
@@ -32,22 +39,18 @@ _NOT_LISTENING: Final = frozenset({"", ConnectionFault.REFUSED.name, ConnectionF
 
 
 def paused_processes(observed: Observations) -> Iterator[Finding]:
-    for name, node, process_id in observed.paused:
-        if name in _KILL_OPTIONS:
-            message = f"partition {node}: its {PROCESSES[name][0]} is paused"
-            yield Finding(
-                Code.PROCESS_PAUSED, message, observed.node_effect, node, _resume(observed, name, node)
-            )
-        else:
+    for name, node in observed.paused:
+        steps = _resume(observed, name, node)
+        if name in _SHARED_PROCESSES:
             message, effect = _SHARED_PROCESSES[name]
-            step = Step(words(f"kill -CONT {process_id}"), machine=observed.machine_of(node))
-            yield Finding(Code.PROCESS_PAUSED, message, effect, observed.machine_of(node), (step,))
+            yield Finding(Code.PROCESS_PAUSED, message, effect, observed.machine_of(node), steps)
+        else:
+            message = f"partition {node}: its {PROCESSES[name][0]} is paused"
+            yield Finding(Code.PROCESS_PAUSED, message, observed.node_effect, node, steps)
     for problem in _problems(observed, "node_agent", "supervisor"):
         node = problem.index
         if not observed.rows[node].is_here:
-            steps: tuple[Step, ...] = (repairs.status_on(node),)
-            if problem.component == "node_agent":
-                steps = _resume(observed, "node_agent", node)
+            steps = _resume(observed, problem.component, node)
             yield Finding(Code.PROCESS_PAUSED, problem.message, observed.node_effect, node, steps)
 
 
@@ -63,8 +66,8 @@ def controller(observed: Observations) -> Iterator[Finding]:
     if is_hung:
         message = f"fabric controller: no status for {seconds} s: it is stopped or hung"
         steps: tuple[Step, ...] = ()
-        if observed.controller_process_id and not observed.is_paused("fabric_controller", 0):
-            command = words(f"kill -KILL {observed.controller_process_id}")
+        if observed.controller_runs:
+            command = words("mhsm kill 0 --what controller")
             steps = (Step(command, "the supervisor then restarts it", observed.machine_of(0)),)
         yield Finding(Code.CONTROLLER_SILENT, message, Effect.LESS_REDUNDANCY, None, steps)
     for problem in _problems(observed, "fabric_controller"):

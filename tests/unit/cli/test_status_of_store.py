@@ -36,4 +36,4 @@ def test_a_paused_process_is_found_with_its_node() -> None:
         finally:
             process.kill()
     assert running == []
-    assert paused == [("partition", 1, process.pid), ("supervisor", 1, process.pid)]
+    assert paused == [("partition", 1), ("supervisor", 1)]

@@ -50,7 +50,7 @@ def observe(*nodes, machines=1, **others):
         return Observations(rows, hosts=("a", "b", "c"), **others)
     for row in rows:
         row.node_agent_hardening = []
-    paused = [PausedProcess("partition", index, 9) for index, node in enumerate(nodes) if node == "paused"]
+    paused = [PausedProcess("partition", index) for index, node in enumerate(nodes) if node == "paused"]
     return Observations(rows, paused=paused, **others)
 
 
@@ -73,7 +73,10 @@ ALARM = {"fresh": False, "store_alarm": True, "store_full": True}
 WAIT = "mhsm status --watch"
 CASES = {
     Code.PROCESS_PAUSED: (observe("paused"), "mhsm kill 0 --signal CONT"),
-    Code.CONTROLLER_SILENT: (observe(controller_silent_seconds=21, controller_process_id=9), "kill -KILL 9"),
+    Code.CONTROLLER_SILENT: (
+        observe(controller_silent_seconds=21, controller_runs=True),
+        "mhsm kill 0 --what controller",
+    ),
     Code.FILE_DAMAGED: (observe(files=damaged(table.RESOURCES)), Manual.FILES),
     Code.PROCESS_FAILING: (observe({"state": "UNREACHABLE", "failures": {"partition": 2}}), Manual.REVIEW),
     Code.PARTITION_UNREACHABLE: (observe("off", machines=3), "mhsm status"),
