@@ -24,7 +24,6 @@ from hsm_pool.cli.common.options import data_directory_option, json_option
 from hsm_pool.cli.common.runner import failure_of
 from hsm_pool.cli.common.terminal import echo, escape
 from hsm_pool.cli.pool import advice, damaged_files, hardening_status, strict_options
-from hsm_pool.cli.testing import region_commands
 from hsm_pool.client import data_directory
 from hsm_pool.client.connection import Connection, NoConnection, load_connection, load_running
 from hsm_pool.client.pool import Pool
@@ -199,7 +198,10 @@ def _lines(connection: Connection, report: Report, *, verbose: bool) -> Iterator
         yield from strict_options.status_lines(_strict_rules(rows))
         if keys := issuer_key_cache.status(Path(connection.data_directory)):
             yield issuer_key_cache.describe(keys)
-    yield from region_commands.status_lines(observed.regions)
+    if observed.regions.regions:
+        from hsm_pool.cli.testing import region_commands  # slow: it imports the cloud's client
+
+        yield from region_commands.status_lines(observed.regions)
     if report.outage:
         yield report.outage.message
 

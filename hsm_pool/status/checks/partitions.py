@@ -135,6 +135,8 @@ def too_many_damaged(observed: Observations) -> Iterator[Finding]:
     has_newer_data = not observed.is_one_machine and any(row.ahead_of_store for row in observed.rows)
     if not damaged or not observed.serving or has_newer_data:
         return
+    if any(repairs.others_suffice(observed, row.index) for row in damaged):  # one after the other
+        return
     named = ", ".join(str(row.index) for row in damaged)
     failed_elsewhere = [
         row.index for row in observed.rows if not (row.is_here or repairs.works(observed, row))

@@ -203,3 +203,27 @@ def test_a_member_that_has_recovered_is_not_replaced_again():
 
 def test_no_replacement_is_advised_while_another_member_is_down():
     assert "mhsm-fabric replace 0" not in advice(observe("quarantined", health=health("store_member")))
+
+
+@pytest.mark.parametrize("other", ["quarantined", "lost member", {"failures": {"store_member": 4}}], ids=str)
+def test_a_damaged_file_beside_another_damaged_node_ends_in_a_backup(other):
+    observed = observe(
+        "off", other, files=damaged("nodes/0/partition/incarnation"), health=health("store_member")
+    )
+    assert advice(observed) == ["mhsm backup create --output DIRECTORY", "mhsm help recovery"]
+
+
+def test_a_machine_that_sees_only_its_own_damage_first_refers_to_the_other():
+    own = {"state": "UNREACHABLE", "node_agent_hardening": []}
+    files = damaged("nodes/0/partition/incarnation")
+    assert advice(observe(own, machines=3, files=files)) == ["mhsm-fabric replace 0"]
+    first, second, _ = steps_of(
+        diagnose(observe(own, machines=3, files=files, health=health("store_member")))
+    )
+    assert (first.command, first.machine) == (("mhsm", "status"), 1)
+    assert second.command[:3] == ("mhsm", "backup", "create")
+
+
+def test_a_node_that_works_despite_a_damaged_file_allows_another_replacement():
+    observed = observe("serving", "quarantined", files=damaged("nodes/0/partition/incarnation"))
+    assert advice(observed) == ["mhsm-fabric replace 1"]
