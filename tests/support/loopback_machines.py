@@ -20,6 +20,7 @@ from hsm_pool.client.connection import load_connection
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import KeyNotFound, KeyNotUsable, MHSMError
 from hsm_pool.node.provisioning import ports
+from hsm_pool.node.supervision.process_facts import signal_own
 from mhsm.keys.v1 import keys_pb2
 from tests.support import forked_cli
 from tests.support.running_pool import RetryingPool, until
@@ -126,8 +127,8 @@ class LoopbackMachines:
         writers = [*self.node(index).process_ids.values(), connection.fabric_controller["process_id"]]
         with ExitStack() as stack:
             for process_id in filter(None, writers):
-                os.kill(process_id, signal.SIGSTOP)
-                stack.callback(os.kill, process_id, signal.SIGCONT)
+                signal_own(process_id, signal.SIGSTOP, self.directory(index))
+                stack.callback(signal_own, process_id, signal.SIGCONT, self.directory(index))
             yield
 
     def copy_identity(self, index, target):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import subprocess
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
@@ -11,7 +10,7 @@ from dataclasses import replace
 from hsm_pool.client.connection import load_connection
 from hsm_pool.node.etcd.etcd_binary import find_etcd
 from hsm_pool.node.provisioning import ports
-from hsm_pool.node.supervision.process_facts import supervisor_process_id
+from hsm_pool.node.supervision.process_facts import signal_own, supervisor_process_id
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
 from tests.support.loopback_machines import ALL, LoopbackMachines, copy
 from tests.support.running_pool import ROOT, until
@@ -91,8 +90,7 @@ class _MachinesUnderTest(PoolUnderTest):
         return [self]
 
     def signal_process(self, process_id, number):
-        os.kill(process_id, number)
-        return True
+        return any(signal_own(process_id, number, self._site.directory(index)) for index in ALL)
 
 
 class OneMachine(ThreeMachines):

@@ -29,6 +29,7 @@ from hsm_pool.client import backup_calls
 from hsm_pool.client.connection import load_connection
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError
+from hsm_pool.node.supervision.process_facts import signal_own
 from hsm_pool.partition.runtime import backup_keys
 from hsm_pool.tools.chaos.faults import FAULTS
 from hsm_pool.tools.chaos.moved_clock import moved_clock
@@ -81,9 +82,13 @@ class State:
 def chaos(name, site, rng):
     """Inject a fault of mhsm chaos, but leave its repair to the operator."""
     pool = site.for_chaos()
-    pool.faults_overlap = True
-    active = FAULTS[name].inject(pool, rng)
-    assert active.was_injected, active.victims
+
+    def inject():
+        """After another state, the chosen process may not be running. Each attempt chooses again."""
+        active = FAULTS[name].inject(pool, rng)
+        return active if active.was_injected else None
+
+    active = until(inject, 60, f"a victim of {name}")
     assert active.was_observed(), active.victims
 
 
@@ -107,7 +112,7 @@ def fail_writes(site, rng):
 
 def signal_process(site, index, name, number):
     if process_id := site.node(index).process_ids[name]:
-        os.kill(process_id, number)
+        signal_own(process_id, number, site.directory(index))
 
 
 def pause_two_members(site, rng):
