@@ -9,23 +9,18 @@ from __future__ import annotations
 import argparse
 import gc
 import importlib
-import os
-import pickle
-import resource
-import signal
 import sys
 import tempfile
 import warnings
 from collections import Counter
-from collections.abc import Callable, Iterator
-from contextlib import suppress
+from collections.abc import Iterator
 from functools import partial
-from importlib.machinery import SourceFileLoader
 from pathlib import Path
 from types import CodeType, SimpleNamespace
 
 from hsm_pool.errors import WriteNotVerified
 from hsm_pool.partition.self_test import checks, storage
+from tests.mutants.forked import Limits, in_child, replace_modules
 from tests.mutants.write_path import rules, workload
 
 NO_START = "cannot be imported"
@@ -33,9 +28,7 @@ SELF_TEST = "stopped by the self-test"
 READ_BACK = "stopped only by the read-back"
 HARMLESS = "read correctly by unchanged code"
 SURVIVOR = "survivors"
-_CPU_SECONDS = 10
-_WALL_SECONDS = 120
-_MEMORY_BYTES = 2 << 30
+_LIMITS = Limits(cpu_seconds=10, wall_seconds=120, memory_bytes=2 << 30)
 _IMPORTED_AGAIN = (
     "hsm_pool.partition.store",
     "hsm_pool.partition.backup",
@@ -45,37 +38,9 @@ _IMPORTED_AGAIN = (
 )
 
 
-def _in_child(job: Callable[[], Iterator[object]]) -> list[object]:
-    """Return what a job yields in a forked process until it ends, fails or exceeds a limit."""
-    reader, writer = os.pipe()
-    process_id = os.fork()
-    if process_id == 0:
-        try:
-            os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-            resource.setrlimit(resource.RLIMIT_CPU, (_CPU_SECONDS, _CPU_SECONDS))
-            resource.setrlimit(resource.RLIMIT_DATA, (_MEMORY_BYTES, _MEMORY_BYTES))
-            signal.alarm(_WALL_SECONDS)
-            with os.fdopen(writer, "wb") as pipe:
-                for result in job():
-                    pickle.dump(result, pipe)
-                    pipe.flush()
-        finally:
-            os._exit(0)
-    os.close(writer)
-    results = []
-    with os.fdopen(reader, "rb") as pipe, suppress(EOFError):
-        while True:
-            results.append(pickle.load(pipe))  # noqa: S301 - from our own child
-    os.waitpid(process_id, 0)
-    return results
-
-
 def _run_mutated(code: CodeType, steps: list[SimpleNamespace], directory: Path) -> Iterator[object]:
     """Yield the self-test's result, then the workload's outputs, then how the workload ended."""
-    get_code = SourceFileLoader.get_code
-    SourceFileLoader.get_code = lambda loader, name: (
-        code if name == code.co_filename else get_code(loader, name)
-    )
+    replace_modules({code.co_filename: code})
     for name in [name for name in sys.modules if name.startswith(_IMPORTED_AGAIN)]:
         del sys.modules[name]
     try:
@@ -97,7 +62,7 @@ def judge(mutant: rules.LineMutant, steps: list[SimpleNamespace]) -> tuple[str, 
     code = compile(mutant.source(), f"hsm_pool.partition.store.{mutant.module}", "exec", dont_inherit=True)
     with tempfile.TemporaryDirectory() as directory:
         # A process that is killed has no result. It is reported as a survivor, so that someone looks at it.
-        stopped, *results = _in_child(partial(_run_mutated, code, steps, Path(directory))) or [None]
+        stopped, *results = in_child(partial(_run_mutated, code, steps, Path(directory)), _LIMITS) or [None]
     ending = results.pop() if results and isinstance(results[-1], str) else SURVIVOR
     try:
         workload.verify(steps, results)

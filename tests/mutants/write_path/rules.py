@@ -57,7 +57,7 @@ def generate() -> list[LineMutant]:
     for module in MODULES:
         source = source_of(module)
         lines = source.encode().splitlines()
-        for parent in _walk(ast.parse(source)):
+        for parent in walk(ast.parse(source)):
             for node, replacement in _replacements(parent):
                 if node.lineno == node.end_lineno and replacement != ast.unparse(node):
                     line = lines[node.lineno - 1]
@@ -67,7 +67,7 @@ def generate() -> list[LineMutant]:
     return list(dict.fromkeys(mutants))
 
 
-def _walk(node: ast.AST) -> Iterator[ast.AST]:
+def walk(node: ast.AST) -> Iterator[ast.AST]:
     """Yield every node except docstrings, annotations, decorators, and parts of f-strings and errors."""
     if isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant):
         return
@@ -78,7 +78,7 @@ def _walk(node: ast.AST) -> Iterator[ast.AST]:
         if name not in {"annotation", "returns", "decorator_list"}:
             for child in value if isinstance(value, list) else [value]:
                 if isinstance(child, ast.AST):
-                    yield from _walk(child)
+                    yield from walk(child)
 
 
 def _replacements(node: ast.AST) -> Iterator[tuple[ast.expr | ast.stmt | ast.keyword, str]]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import itertools
 from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta
@@ -81,3 +82,9 @@ def leaks_mnemonic(text: str, words: str) -> bool:
     """Return whether a string contains two consecutive words of a share."""
     split = words.split()
     return any(f"{first} {second}" in text for first, second in itertools.pairwise(split))
+
+
+@functools.cache
+def generate_ten_officers() -> list[TestOfficer]:
+    keys = [rsa.generate_private_key(65537, 2048) for _ in range(10)]
+    return [TestOfficer(self_signed(key, f"officer-{index}"), key) for index, key in enumerate(keys)]
