@@ -48,7 +48,7 @@ def _page(paths: list[Path], token: str) -> ExportPage:
     position = names.index(name)
     path = paths[position]
     with path.open("rb") as stream:
-        stream.seek(offset)
+        stream.seek(min(offset, path.stat().st_size))  # some file systems reject a very large offset
         content = stream.read(limits.AUDIT_PAGE_BYTES)
     if path.name != files.PEERS:
         # A line that is being written is not part of the log yet.

@@ -5,6 +5,7 @@ A checkpoint is synced to disk before any peer sees it, so a checkpoint number i
 
 from __future__ import annotations
 
+import errno
 import os
 import threading
 from pathlib import Path
@@ -127,7 +128,7 @@ class CheckpointHistory:
         before = os.fstat(self._file).st_size
         try:
             if os.write(self._file, data) != len(data):
-                raise OSError("the checkpoint was only partially written")
+                raise OSError(errno.ENOSPC, "the checkpoint was only partially written")
             os.fsync(self._file)
         except OSError:
             os.ftruncate(self._file, before)
@@ -163,5 +164,8 @@ def _first_size(path: Path) -> int:
     for line in files.read_lines(path):
         value = files.parse(line, path.name)
         if "checkpoint" in value:
-            return Note.parse(value["checkpoint"]).checkpoint.size
+            try:
+                return Note.parse(value["checkpoint"]).checkpoint.size
+            except CheckpointInvalid as error:
+                raise files.Unreadable(f"{path.name}: {error}") from None
     return 0
