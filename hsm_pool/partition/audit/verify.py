@@ -325,7 +325,8 @@ class Verifier:
                     "a cosignature line must come after the checkpoint that it signs, and before the next one"
                 )
             self._check_cosignatures(found[-1], value["cosignatures"], partition)
-            cosigned.add(found[-1].number)
+            if value["cosignatures"]:
+                cosigned.add(found[-1].number)
         elif "signer" in value:
             # A live log may have gained signers since the keys were collected.
             self._signers.trust(SignerKey.from_document(value["signer"]))
