@@ -258,7 +258,7 @@ def fail_on_damaged_journal(settings: FabricSettings, error: JournalDamaged) -> 
 
 def confirm(prompt: str) -> None:
     """Prompt for confirmation. Exit if the user declines or standard input is not a terminal."""
-    if not sys.stdin.isatty():
+    if sys.stdin is None or not sys.stdin.isatty():
         fail(f"{prompt}: cannot prompt without a terminal", "pass --yes to confirm", EXIT_USAGE)
     if not click.confirm(escape(prompt), err=True):
         fail("nothing was done", "mhsm-fabric status")
