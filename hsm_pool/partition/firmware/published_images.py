@@ -31,11 +31,13 @@ def images_of(targets: Targets) -> dict[int, Published]:
     for name, target in targets.targets.items():
         try:
             custom = target.unrecognized_fields["custom"]
-            manifest = Manifest(custom["version"], custom["security_version"], custom["product_id"])
+            numbers = (custom["version"], custom["security_version"], custom["product_id"])
             measurement = bytes.fromhex(custom["measurement"])
         except (KeyError, TypeError, ValueError):
             raise FirmwareRefused("the repository's metadata for a firmware image is malformed") from None
-        if name != target_path(manifest.version) or len(measurement) != 48:
+        manifest = Manifest(*numbers)
+        has_integers = all(type(number) is int for number in numbers)
+        if not has_integers or name != target_path(manifest.version) or len(measurement) != 48:
             raise FirmwareRefused("the repository's metadata for a firmware image is malformed")
         images[manifest.version] = Published(manifest, measurement, target.length)
     return images
