@@ -36,7 +36,7 @@ from fabric_controller import cli, enclave_client
 from fabric_controller.enclave_client import REPLY_REFUSED, EnclaveClient, EnclaveError
 from fabric_controller.observe import Failure, Observation, State, Status, initial_snapshot, observe
 from fabric_controller.settings import parse
-from fabric_controller.work import Verb
+from fabric_controller.work import FIRMWARE_VERSION_MAX, INCARNATION_MAX, Verb
 from mhsm.enclave.v1 import enclave_pb2
 
 pytestmark = pytest.mark.slow
@@ -578,3 +578,16 @@ def test_serve_until_sigterm(partitions: Partitions, tmp_path: Path) -> None:
         "journal",
         "status.json",
     ]
+
+
+@pytest.mark.parametrize(
+    ("field", "maximum"), [("incarnation", INCARNATION_MAX), ("firmware_version", FIRMWARE_VERSION_MAX)]
+)
+def test_a_number_that_the_journal_cannot_store_is_rejected(partitions, tmp_path, field, maximum):
+    """G5: a goal with that number would make the journal unreadable."""
+    ports = []
+    for value in (maximum, maximum + 1):
+        reply = _status_bytes() + enclave_pb2.GetStatusResponse(**{field: value}).SerializeToString()
+        ports.append(partitions.start(_respond_with(reply)))
+    observed = _observe(partitions, ports, tmp_path)
+    assert observed == {0: replace(GOOD, **{field: maximum}), 1: Failure(REPLY_REFUSED)}

@@ -86,7 +86,7 @@ REFUSED = {
     ),
     "double index": _set("partitions", 0, "index", value=1),
     "double endpoint": _set("partitions", 0, "enclave_endpoint", value="127.0.0.1:7301"),
-    "index as bool": _set("partitions", 0, "index", value=True),
+    "index as bool": _set("partitions", 2, "index", value=True),
     "index as text": _set("partitions", 0, "index", value="2"),
     "negative index": _set("partitions", 0, "index", value=-1),
     "large index": _set("partitions", 0, "index", value=16),
@@ -204,3 +204,9 @@ def test_g5_another_users_settings_cannot_redirect_root(
     path.write_text(json.dumps({**VALID, "data_directory": str(tmp_path / "state")}))
     with pytest.raises(SettingsError, match="data_directory"):
         load(path)
+
+
+def test_a_newer_format_asks_for_a_newer_controller():
+    """An error about an unknown field would invite the operator to delete it."""
+    with pytest.raises(SettingsError, match=r"format 2.*use that version or newer"):
+        parse(json.dumps({**VALID, "format": 2}))

@@ -9,6 +9,7 @@ import zlib
 from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
+from unittest.mock import Mock, patch
 
 import pytest
 from hypothesis import HealthCheck, given, settings
@@ -19,6 +20,7 @@ from fabric_controller.issuing import issue
 from fabric_controller.journal import JOURNAL_FILE, OLD_JOURNAL_FILE, Journal, JournalDamaged, JournalLocked
 from fabric_controller.observe import State
 from fabric_controller.work import (
+    TEXT_LENGTH_MAX,
     Attempt,
     InvalidEntry,
     Issuer,
@@ -384,3 +386,47 @@ def test_waiting_for_a_locked_journal_times_out(tmp_path: Path) -> None:
         raise AssertionError
     with closing(Journal(tmp_path, POOL)) as other, other.exclusive(wait_seconds=0.2) as work:
         assert work == Work()
+
+
+def test_the_lock_is_retried_only_until_the_deadline(tmp_path, monkeypatch):
+    with closing(opened(tmp_path)) as held, held.exclusive(), closing(opened(tmp_path)) as other:
+        clock = Mock(monotonic=Mock(side_effect=range(10)))
+        monkeypatch.setattr(journal_module, "time", clock)
+        with pytest.raises(JournalLocked), other.exclusive(wait_seconds=3):
+            pass
+    assert clock.sleep.call_count == 2
+
+
+INVALID_FIELDS = {
+    "boolean counter": (command(6), {"counter": True}),
+    "partition between the indexes": (command(6), {"partition": 1}),
+    "code as a list": (result(6), {"code": ["OK"]}),
+    "long code": (result(6, "x" * TEXT_LENGTH_MAX), {"code": "x" * (TEXT_LENGTH_MAX + 1)}),
+    "partitions as an object": (CHECKPOINT, {"drained": {}}),
+    "unknown goal": (goal_entry(RollOut((0,), {0: 1})), {"goal": "inspect"}),
+}
+
+
+@pytest.mark.parametrize("case", INVALID_FIELDS)
+def test_one_invalid_field_invalidates_an_entry(case):
+    entry, change = INVALID_FIELDS[case]
+    fold(Work(), {"time_ms": 1, **entry}, {0, 2})
+    with pytest.raises(InvalidEntry):
+        fold(Work(), {"time_ms": 1, **entry, **change}, {0, 2})
+
+
+def test_an_entry_in_a_newer_format_is_not_replayed(tmp_path):
+    with closing(opened(tmp_path)) as journal, journal.exclusive():
+        journal.append({**command(5), "format": 1})
+        with pytest.raises(journal_module.JournalVersionMismatch):
+            journal.append({**command(6), "format": 2})
+        assert journal.work.counter == 5
+
+
+def test_a_journal_of_another_user_is_rejected(tmp_path):
+    """G5: root would otherwise give that file to the controller's user."""
+    append(tmp_path, command(5))
+    fields = list((tmp_path / JOURNAL_FILE).stat())
+    fields[stat.ST_UID] += 1
+    with patch("os.fstat", return_value=os.stat_result(fields)), pytest.raises(JournalDamaged):
+        opened(tmp_path)
