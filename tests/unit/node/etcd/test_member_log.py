@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import os
 
 import pytest
@@ -77,3 +78,35 @@ def test_records_behind_a_torn_one_are_never_marked(tmp_path):
     assert log.advance(None) is None
     os.truncate(segment, repaired_bytes)
     assert log.advance(None).size_bytes == record_offsets(segment.read_bytes())[-2]
+
+
+def test_a_partial_header_is_not_a_log(tmp_path):
+    member_logs.create(tmp_path)
+    os.truncate(segment_of(tmp_path), 7)
+    assert not member_log.exists(tmp_path)
+
+
+def test_a_pipe_with_an_idle_writer_is_not_a_log(tmp_path):
+    segment = segment_of(tmp_path)
+    segment.parent.mkdir(parents=True)
+    os.mkfifo(segment)
+    with segment.open("r+b", buffering=0):
+        assert not member_log.exists(tmp_path)
+
+
+def test_a_log_that_is_truncated_during_the_read_is_not_marked(tmp_path, monkeypatch):
+    class ShrinkingFile(io.FileIO):
+        reads_at_end = 0
+
+        def read(self, size):
+            if data := super().read(size):
+                return data
+            self.reads_at_end += 1
+            assert self.reads_at_end < 10, "the reader must stop at the end of the file"
+            os.truncate(self.name, 16)
+            return b""
+
+    append(tmp_path, *RECORDS)
+    assert member_log.advance(tmp_path, None)
+    monkeypatch.setattr(member_log, "_open", ShrinkingFile)
+    assert member_log.advance(tmp_path, None) is None

@@ -237,3 +237,22 @@ def test_a_rejection_is_stored_in_the_format_of_release_1_5(tmp_path):
     machine.start(1)
     stored = json.loads((machine.node / "store-member.json").read_text())
     assert stored == {"admission": 0, "counter": 2, "rejected": True, "newest_partition": None}
+
+
+def test_on_one_machine_a_log_may_be_older_than_the_record(tmp_path):
+    """The files in a copy of a running pool differ in age."""
+    settings = settings_of(tmp_path)
+    write_log(tmp_path)
+    disk = StoreDisk(settings, 0)
+    segment = member_logs.segment_of(tmp_path / "store")
+    copied = segment.read_bytes()
+    write_log(tmp_path)
+    disk.follow_log()
+    segment.write_bytes(copied)
+    assert StoreDisk(settings, 0).may_start()
+
+
+def test_a_node_of_an_external_cluster_needs_no_log(tmp_path):
+    disk = StoreDisk(replace(settings_of(tmp_path), store_member=None), 0)
+    disk.follow_log()
+    assert (disk.may_start(), disk.current.is_lost) == (True, False)
