@@ -8,6 +8,7 @@ import pytest
 
 from hsm_pool.errors import FirmwareRefused, FirmwareUnavailable
 from hsm_pool.partition.firmware.bounded_reads import BoundedReads
+from tests.support.thread_limit import no_new_threads
 
 
 def test_a_read_gives_its_result_or_its_error() -> None:
@@ -39,4 +40,12 @@ def test_hung_read_times_out_and_blocks_new_reads_until_it_ends() -> None:
     assert not ended.is_set(), "nothing waited for it"
     put_right.set()
     assert reads.run(lambda: 2, 20, 20) == 2
+    reads.close()
+
+
+def test_a_read_that_gets_no_thread_does_not_block_later_reads():
+    reads = BoundedReads()
+    with no_new_threads("firmware repository"), pytest.raises(FirmwareUnavailable):
+        reads.run(lambda: 1, 0, 0)
+    assert reads.run(lambda: 2, 20, 0) == 2
     reads.close()

@@ -7,6 +7,7 @@ import os
 import random
 import warnings
 import zipfile
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -212,3 +213,35 @@ def test_arbitrary_bytes_are_rejected(data: bytes, tmp_path_factory: pytest.Temp
         unpack(data, tmp_path_factory.mktemp("any") / "7")
     with pytest.raises(FirmwareRefused):
         parse_manifest(data)
+
+
+@pytest.mark.parametrize("value", [True, 1.0, "1"])
+@pytest.mark.parametrize("field", ["version", "security_version", "product_id"])
+def test_manifest_fields_must_be_integers(field, value):
+    assert parse_manifest(replace(MANIFEST, **{field: 1}).serialise())
+    with pytest.raises(FirmwareRefused):
+        parse_manifest(replace(MANIFEST, **{field: value}).serialise())
+
+
+@pytest.mark.parametrize("name", ["no_such_package", "random"], ids=["missing", "plain module"])
+def test_a_package_that_is_not_installed_is_named(monkeypatch, name):
+    monkeypatch.setattr(image, "PACKAGES", (name,))
+    with pytest.raises(RuntimeError, match=name):
+        installed_roots()
+
+
+def test_the_number_of_files_is_limited(tmp_path, monkeypatch):
+    monkeypatch.setattr(image, "_FILES_MAX", len(WHOLE))
+    unpack(zipped(WHOLE), tmp_path / "control")
+    with pytest.raises(FirmwareRefused):
+        unpack(zipped({**WHOLE, "hsm_pool/more.py": b""}), tmp_path / "7")
+
+
+def test_a_file_that_is_shorter_than_declared_is_rejected(tmp_path):
+    """Its checksum is correct, so zipfile accepts it."""
+    output = io.BytesIO(zipped(WHOLE))
+    with zipfile.ZipFile(output, "a") as archive:
+        archive.writestr("hsm_pool/short.py", b"VALUE = 1\n")
+        archive.getinfo("hsm_pool/short.py").file_size += 1
+    with pytest.raises(FirmwareRefused, match="damaged"):
+        unpack(output.getvalue(), tmp_path / "7")

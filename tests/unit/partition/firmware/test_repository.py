@@ -376,3 +376,46 @@ def test_any_number_of_root_renewals_is_followed(
     assert renew_and_refresh(33) == 34
     monkeypatch.setattr("hsm_pool.partition.firmware.update._NEW_ROOTS_MAX", 2)
     assert renew_and_refresh(2) == 36
+
+
+@pytest.mark.parametrize(
+    ("field", "value"),
+    [
+        ("version", 2),
+        ("version", "1"),
+        ("security_version", "1"),
+        ("security_version", None),
+        ("product_id", True),
+        ("measurement", "00"),
+    ],
+)
+def test_signed_metadata_with_an_invalid_field_is_rejected(publisher, monkeypatch, field, value):
+    sign_and_write = Repository._publish
+
+    def publish_altered(repository, targets, *keys):
+        targets.targets["firmware-1.zip"].unrecognized_fields["custom"][field] = value
+        sign_and_write(repository, targets, *keys)
+
+    monkeypatch.setattr(Repository, "_publish", publish_altered)
+    publisher.publish(1, b"image")
+    publisher.source.refresh()  # the signatures are valid
+    with pytest.raises(FirmwareRefused, match="malformed"):
+        publisher.source.fetch(1)
+
+
+def test_oversized_metadata_is_rejected_despite_a_valid_signature(publisher):
+    path = metadata(publisher, "timestamp.json")
+    path.write_bytes(path.read_bytes() + b" ")
+    publisher.source.refresh()
+    path.write_bytes(path.read_bytes().ljust(1024 * 1024))
+    with pytest.raises(FirmwareRefused):
+        publisher.source.refresh()
+
+
+def test_an_oversized_image_is_not_downloaded(publisher, monkeypatch):
+    monkeypatch.setattr("hsm_pool.partition.firmware.update.IMAGE_BYTES_MAX", 5)
+    publisher.publish(1, bytes(5))
+    publisher.publish(2, bytes(6))
+    publisher.source.fetch(1)
+    with pytest.raises(FirmwareRefused):
+        publisher.source.fetch(2)
