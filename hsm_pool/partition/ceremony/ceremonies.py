@@ -25,6 +25,7 @@ import re
 import threading
 from collections.abc import Sequence
 
+from hsm_pool import limits
 from hsm_pool.errors import AlreadyActivated, CeremonyState, InvalidField, ShareRefused
 from hsm_pool.partition.ceremony import epochs
 from hsm_pool.partition.ceremony.ceremony_attempts import (
@@ -37,7 +38,8 @@ from hsm_pool.partition.ceremony.ceremony_attempts import (
     resolve_lifetime,
 )
 from hsm_pool.partition.ceremony.ceremony_completion import complete
-from hsm_pool.partition.ceremony.repeated_download import require_same_officers
+from hsm_pool.partition.ceremony.repeated_download import current_header
+from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.runtime import pool_header
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.status import PartitionState
@@ -95,16 +97,18 @@ class Ceremonies:
             AlreadyActivated: A different request has activated the pool, or the officers have changed.
             CeremonyState: Another ceremony is in progress, or the child process died.
             CommitUnknown: The store did not respond in time.
+            MHSMError: The pool is active, but this partition cannot verify its security domain.
         """
         digest = request_digest(certificates_der, required, request_id)
         with self._lock:
             status = self._partition.status
             if status.unconfirmed:
                 raise CeremonyState(status.refusal().message)
-            known = self._partition.activation.activated_by(digest)
-            if known is not None:
-                require_same_officers(known, certificates_der, required)
-                return completed_activation(known)
+            if self._partition.activation.activated_by(digest) is not None:
+                # That header is unverified: anyone who can write to the store could have replaced its file.
+                deadline = Deadline.after(limits.MUTATION_SECONDS_MAX)
+                header = current_header(self._partition, certificates_der, required, deadline)
+                return completed_activation(header)
             status = self._partition.status  # the read of the store may have taken seconds
             if status.state is PartitionState.STARTING:
                 raise status.refusal()
