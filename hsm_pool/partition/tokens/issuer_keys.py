@@ -126,7 +126,7 @@ def _key(entry: dict[str, Any]) -> IssuerKey | None:
         public |= {name: encode(decode_lenient(entry[name])) for name in numbers}
         if public.get("kty") == "RSA":
             # Check the size first, because the library only warns about a short key.
-            if len(decode(public["n"])) * 8 < _RSA_BITS_MIN:
+            if len(decode(public["n"]).lstrip(b"\0")) * 8 < _RSA_BITS_MIN:
                 return None
             return RSAKey.import_key(public)
         if (public.get("kty"), public.get("crv")) == ("EC", "P-256"):
