@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from hsm_pool import limits
 from hsm_pool.common.secret import SecretBytes
-from hsm_pool.errors import BackupRefused, LimitExceeded, WriteNotVerified
+from hsm_pool.errors import BackupRefused, LimitExceeded, VersionUnreadable, WriteNotVerified
 from hsm_pool.partition.backup import bundle, contents
 from hsm_pool.partition.backup.bundle import Domain, Sealer, Snapshot
 from hsm_pool.partition.core.cluster.restore import BATCH_RECORDS
@@ -326,3 +326,43 @@ def test_backup_includes_every_object_of_the_pool(monkeypatch: pytest.MonkeyPatc
     assert {one.record.object_id: len(one.versions) for one in all_objects(state)} == {
         one.record.object_id: 2 for one in held
     }
+
+
+@pytest.mark.parametrize(
+    "change",
+    [{"backup_id": "B" * 32}, {"checkpoint": 1}, {"parts": bundle.PARTS_MAX + 1}],
+    ids=["backup_id", "checkpoint", "parts"],
+)
+def test_a_malformed_manifest_is_rejected_despite_a_valid_mac(change) -> None:
+    def round_trip(backup_id="b" * 32, checkpoint="checkpoint", parts=bundle.PARTS_MAX):
+        snapshot = replace(SNAPSHOT, audit_checkpoints=(checkpoint,))
+        fields = Sealer(backup_id, DOMAIN, KEY).manifest(snapshot, [bytes(32)] * parts)
+        return bundle.open_manifest(canonical(fields), DOMAIN.pool_id, KEYS)
+
+    assert round_trip()
+    with pytest.raises(BackupRefused):
+        round_trip(**change)
+
+
+def test_the_content_key_alone_cannot_replace_a_part() -> None:
+    manifest = bundle.open_manifest(MANIFEST, DOMAIN.pool_id, KEYS)
+    with pytest.raises(BackupRefused):
+        bundle.open_part(manifest, 0, manifest.content_key.seal(0, b"another part"))
+
+
+def test_an_unverifiable_backup_of_an_earlier_generation_suggests_a_recovery() -> None:
+    """The backup may be intact, so the error must not lead its owner to discard it."""
+    other_key = SecretBytes(bytes(32))
+    assert bundle.open_manifest(MANIFEST, DOMAIN.pool_id, {1: KEY, 2: other_key}.get)
+    with pytest.raises(BackupRefused, match="recovery with that generation's security-domain file"):
+        bundle.open_manifest(MANIFEST, DOMAIN.pool_id, {1: other_key, 2: other_key}.get)
+
+
+def test_an_unreadable_version_fails_a_backup_unless_the_caller_handles_it() -> None:
+    keys = PoolKeys.generate("a" * 32, 1, KEY)
+    unreadable = stored(PoolKeys.generate("a" * 32, 1, KEY), "key", 1, b"m" * 32)
+    reported = []
+    contents.serialize_part(keys, [unreadable], reported.append)
+    assert tuple(reported) == unreadable.versions
+    with pytest.raises(VersionUnreadable):
+        contents.serialize_part(keys, [unreadable])

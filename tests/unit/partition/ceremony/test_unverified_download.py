@@ -12,13 +12,21 @@ from typing import Any, cast
 
 import pytest
 
-from hsm_pool.errors import CeremonyState, CommitUnknown, PartitionStarting
+from hsm_pool.errors import (
+    AlreadyActivated,
+    CeremonyState,
+    CommitUnknown,
+    NotActivated,
+    PartitionQuarantined,
+    PartitionStarting,
+)
 from hsm_pool.partition.ceremony import epochs
 from hsm_pool.partition.ceremony.ceremonies import request_digest
 from hsm_pool.partition.ceremony.unverified_download import _WITHOUT_PROOFS, UnverifiedDownload
 from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.runtime.status import PartitionState, Status
 from mhsm.record.v1 import record_pb2
+from tests.support.provisioned_partition import with_status
 
 MINE, OTHER = [b"my officers"], [b"somebody else's officers"]
 
@@ -98,3 +106,74 @@ def test_a_poll_that_loses_a_race_succeeds_only_if_the_pool_is_active(monkeypatc
     assert poll(record_pb2.PoolHeader(generation=1))
     with pytest.raises(CeremonyState):
         poll(header(2, OTHER))
+
+
+@pytest.mark.parametrize(
+    "winner", [header(1, MINE), record_pb2.PoolHeader(generation=2)], ids=["unconfirmed", "other generation"]
+)
+def test_a_poll_fails_after_a_conflict_that_did_not_confirm_its_download(monkeypatch, winner) -> None:
+    def conflict(partition, *_):
+        partition.status = replace(partition.status, header=winner)
+        raise CeremonyState("the header changed")
+
+    monkeypatch.setattr(epochs, "commit_header", conflict)
+    with pytest.raises(CeremonyState):
+        UnverifiedDownload(Partition(header(1, MINE), winner), None).confirm(1, None, Deadline.after(10))
+
+
+def test_an_active_pool_rejects_a_download_and_the_poll_of_a_replaced_one() -> None:
+    active = header(2, MINE)
+    active.unconfirmed = False
+    with pytest.raises(AlreadyActivated):
+        download(active, active)
+    downloads = UnverifiedDownload(Partition(active, active), None)
+    assert downloads.confirm(2, None, Deadline.after(10))
+    with pytest.raises(CeremonyState):
+        downloads.confirm(1, None, Deadline.after(10))
+
+
+def with_empty_store(state: PartitionState, ceremony: object = None) -> UnverifiedDownload:
+    partition = with_status(Status(state))
+    partition.activation.stored_header = lambda: None
+    return UnverifiedDownload(partition, SimpleNamespace(current=lambda: ceremony))
+
+
+def test_a_poll_without_a_download_is_not_told_to_retry() -> None:
+    with pytest.raises(NotActivated):
+        with_empty_store(PartitionState.PROVISIONED).confirm(None, None, Deadline.after(10))
+
+
+@pytest.mark.parametrize(
+    ("state", "ceremony", "error"),
+    [
+        pytest.param(PartitionState.QUARANTINED, None, PartitionQuarantined, id="quarantined"),
+        pytest.param(PartitionState.PROVISIONED, object(), CeremonyState, id="ceremony in progress"),
+    ],
+)
+def test_only_an_idle_new_partition_creates_the_first_domain(officers, state, ceremony, error) -> None:
+    certificates = [officer.certificate_der for officer in officers]
+    with pytest.raises(error):
+        with_empty_store(state, ceremony).download(certificates, 2, None, Deadline.after(10))
+
+
+def test_a_download_fails_if_the_partition_is_quarantined_during_its_commit(officers) -> None:
+    def quarantine(*_):
+        partition.status = Status(PartitionState.QUARANTINED)
+
+    partition = with_status(Status(PartitionState.PROVISIONED))
+    partition.activation = SimpleNamespace(stored_header=lambda: None, activate=quarantine)
+    downloads = UnverifiedDownload(partition, SimpleNamespace(current=lambda: None))
+    certificates = [officer.certificate_der for officer in officers]
+    with pytest.raises(PartitionQuarantined):
+        downloads.download(certificates, 2, SimpleNamespace(operation=None), Deadline.after(10))
+
+
+def test_a_download_fails_if_its_header_is_deleted_from_the_store(monkeypatch) -> None:
+    def delete_header(partition):
+        partition.status = replace(partition.status, phase=PartitionState.QUARANTINED)
+        partition.activation = SimpleNamespace(stored_header=lambda: None)
+        return frozenset((0, 1))
+
+    monkeypatch.setattr(Partition, "_serving", delete_header)
+    with pytest.raises(CeremonyState):
+        download(header(1, MINE), header(1, MINE))

@@ -14,19 +14,28 @@ from hsm_pool.client.errors import PoolUnreachable
 from hsm_pool.common import settings
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.common.settings import PartitionSettings
-from hsm_pool.errors import Cause, EvidenceRefused
+from hsm_pool.errors import (
+    AlreadyActivated,
+    BackupRefused,
+    Cause,
+    EvidenceRefused,
+    FirmwareRefused,
+    RegionState,
+)
 from hsm_pool.node.provisioning.layout import NewPool, provision
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.core.model import POOL, PoolRecord
-from hsm_pool.partition.firmware.image import SECURITY_VERSION
+from hsm_pool.partition.firmware.image import SECURITY_VERSION, Manifest, build
+from hsm_pool.partition.firmware.measurement import PACKAGES, measure
 from hsm_pool.partition.firmware.slots import Slots
-from hsm_pool.partition.runtime import key_search, pool_header
+from hsm_pool.partition.runtime import backup_keys, key_search, pool_header
 from hsm_pool.partition.runtime.healing import PeerSilent
 from hsm_pool.partition.runtime.partition import Partition
+from hsm_pool.partition.runtime.serving import Serving
 from hsm_pool.partition.runtime.status import PartitionState
 from hsm_pool.partition.store import chain
 from hsm_pool.partition.store.chain import Head, TableDigest
-from hsm_pool.partition.store.etcd_client import Committed, EtcdError
+from hsm_pool.partition.store.etcd_client import Committed, Conflict, EtcdError
 from hsm_pool.partition.store.sealing import PoolKeys
 from mhsm.peer.v1 import peer_pb2
 from mhsm.record.v1 import record_pb2
@@ -47,8 +56,8 @@ def nobody_has_the_keys() -> None: ...
 class Harness:
     """Partition 0 of a new pool. ``peers`` is called in place of a request to the peers."""
 
-    def __init__(self, directory: Path, **choices: Any) -> None:
-        new = NewPool(attended=True, recoverable_days=90, etcd_binary="etcd", **choices)
+    def __init__(self, directory: Path, *, attended: bool = True, **choices: Any) -> None:
+        new = NewPool(attended=attended, recoverable_days=90, etcd_binary="etcd", **choices)
         self.pool_id = provision(directory, new)
         chosen = settings.load(PartitionSettings, directory / "nodes/0/partition.json")
         self.keys = PoolKeys.generate(self.pool_id, 1, SecretBytes(bytes(32)))
@@ -84,6 +93,13 @@ def running(directory: Path, **choices: Any) -> Iterator[Harness]:
 def harness(tmp_path: Path) -> Iterator[Harness]:
     with running(tmp_path / "pool") as started:
         yield started
+
+
+@pytest.fixture
+def no_runtime_threads(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep a partition that adopts keys from connecting to the store."""
+    monkeypatch.setattr(Serving, "start", lambda _: None)
+    monkeypatch.setattr(Serving, "close", lambda _: None)
 
 
 def test_keys_that_arrive_while_peers_are_asked_are_not_forgotten(harness, officers) -> None:
@@ -211,3 +227,83 @@ def test_a_new_pool_is_polled_quickly_for_a_limited_time(
     harness.partition.key_search._run()
     slow, quick = key_search._POLL_SECONDS, key_search._NEW_POOL_POLL_SECONDS
     assert waits == [slow, quick, quick, slow, slow]
+
+
+def test_only_the_request_that_activated_the_pool_counts_as_a_retry(harness, officers) -> None:
+    header = harness.store_header(officers)
+    header.activation_request_digest = b"first"
+    assert harness.partition.activation.activated_by(b"first") == header
+    with pytest.raises(AlreadyActivated):
+        harness.partition.activation.activated_by(b"second")
+
+
+@pytest.mark.usefixtures("no_runtime_threads")
+def test_an_activation_that_loses_the_race_does_not_adopt_its_keys(harness, officers) -> None:
+    """G4: a conflict counts as success only if an earlier attempt stored the same header."""
+    partition = harness.partition
+    loser = harness.store_header(officers)
+    winner = harness.store_header(officers)
+    partition.store.transact = lambda *_, **__: Conflict()
+    with pytest.raises(AlreadyActivated):
+        partition.activation.activate(loser, harness.keys, Operation("", "admin"))
+    assert partition.holding_keys() is None
+    partition.activation.activate(winner, harness.keys, Operation("", "admin"))
+    assert partition.status.header == winner
+
+
+def test_the_header_of_another_pool_quarantines_the_partition(harness, officers) -> None:
+    harness.store_header(officers).pool_id = "f" * 32
+    assert harness.search() is PartitionState.QUARANTINED
+
+
+def test_an_emptied_store_is_not_mistaken_for_a_new_pool(harness) -> None:
+    """G6: the saved head proves that the pool was activated."""
+    harness.partition.store.get = lambda _: None
+    assert harness.search() is PartitionState.PROVISIONED
+    harness.partition.state_directory.write_head(harness.keys, 7, bytes(32))
+    assert harness.search() is PartitionState.QUARANTINED
+
+
+def test_a_new_pool_has_no_other_region_and_no_firmware_repository(harness) -> None:
+    with pytest.raises(RegionState, match="only one region"):
+        harness.partition.region()
+    with pytest.raises(FirmwareRefused, match="no firmware repository"):
+        harness.partition.firmware.stage(1, 0)
+
+
+def test_the_backup_key_must_belong_to_the_security_domain(officers) -> None:
+    new = domain.create("p" * 32, 1, [officer.certificate_der for officer in officers], 2)
+    header = record_pb2.PoolHeader(generation=1, security_domain_file=new.file)
+    own_key = SecretBytes(new.backup_private_key.reveal())
+    backup_keys.require_match(PoolKeys.generate("p" * 32, 1, own_key), header)
+    with pytest.raises(BackupRefused):
+        backup_keys.require_match(PoolKeys.generate("p" * 32, 1, SecretBytes(bytes(32))), header)
+
+
+@pytest.mark.parametrize("size_bytes", [31, 32])
+@pytest.mark.usefixtures("no_runtime_threads")
+def test_the_keys_are_not_sealed_under_a_truncated_key(tmp_path: Path, size_bytes: int) -> None:
+    """G3: a short sealing key could be guessed."""
+    with running(tmp_path / "pool", attended=False) as harness:
+        chosen = harness.partition.settings
+        Path(chosen.platform.sealing_key_file).write_bytes(bytes(size_bytes))
+        harness.partition.lifecycle.adopt(harness.keys, "quorum")
+        assert Path(chosen.data_directory, "platform-seal").exists() == (size_bytes == 32)
+
+
+def test_a_staged_image_is_not_activated_without_verified_metadata(tmp_path: Path) -> None:
+    """G5: only the metadata proves the image's measurement and security version."""
+    publisher = Publisher(tmp_path)
+    roots = {package: tmp_path / "sources" / package for package in PACKAGES}
+    for root in roots.values():
+        root.mkdir(parents=True)
+        (root / "__init__.py").touch()
+    manifest = Manifest(1, SECURITY_VERSION)
+    publisher.publish(1, build(roots, manifest), SECURITY_VERSION, measure(roots, manifest.serialise()))
+    with running(tmp_path / "pool", firmware_repository=publisher.directory) as harness:
+        firmware = harness.partition.firmware
+        firmware.stage(1, 0)
+        assert firmware.security_version_of(1) == SECURITY_VERSION
+        (tmp_path / "pool/nodes/0/firmware/metadata/targets.json").unlink()
+        with pytest.raises(FirmwareRefused, match="not staged"):
+            firmware.security_version_of(1)

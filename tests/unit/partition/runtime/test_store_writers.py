@@ -1,0 +1,48 @@
+"""When policy updates and store maintenance must leave the store unchanged."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from types import SimpleNamespace
+from unittest import mock
+
+import pytest
+
+from hsm_pool.common.azure_policy.pool_policy import PoolPolicy
+from hsm_pool.errors import VersionsDiffer
+from hsm_pool.partition.audit.record import Operation
+from hsm_pool.partition.deadline import Deadline
+from hsm_pool.partition.runtime.azure_policy import PolicyUpdates
+from hsm_pool.partition.runtime.jobs.store_maintenance import StoreMaintenance
+from hsm_pool.partition.store import record_levels
+from hsm_pool.partition.store.etcd_client import MemberStatus
+from hsm_pool.partition.store.peers import Stopped
+
+
+def test_a_policy_is_committed_only_if_every_partition_can_read_it(tmp_path):
+    committer = mock.Mock()
+
+    def commit(level):
+        replica = SimpleNamespace(peers=SimpleNamespace(record_level=lambda: level))
+        updates = PolicyUpdates(tmp_path / "policy.json", replica, committer)
+        updates.commit(PoolPolicy(revision=1), Operation("", "admin"), Deadline.after(10))
+
+    with pytest.raises(VersionsDiffer):
+        commit(record_levels.AZURE_POLICY - 1)
+    committer.submit.assert_not_called()
+    commit(record_levels.AZURE_POLICY)
+    committer.submit.assert_called_once()
+
+
+@pytest.mark.parametrize("stopped", [False, True])
+def test_a_stopped_partition_does_not_compact_the_store(stopped):
+    """G6: the history of a tampered store is evidence."""
+    store = mock.Mock(endpoint_count=1)
+    store.member_status.return_value = MemberStatus(1, 1, alarm=True, corrupt=False, version="", revision=9)
+    replica = SimpleNamespace(
+        lease=SimpleNamespace(stopped=stopped), peers=SimpleNamespace(is_housekeeper=lambda: True)
+    )
+    settings = SimpleNamespace(quota_bytes=1 << 30, member_peer_urls=())
+    with suppress(Stopped):
+        StoreMaintenance(store, settings, replica, SimpleNamespace())._pass()
+    assert store.compact.called == (not stopped)
