@@ -214,6 +214,8 @@ def decode_transaction(snapshot: Snapshot, values: Mapping[str, bytes | None]) -
             )
         digests.append((change.opaque_id, change.new_digest))
         if not change.new_digest:
+            if key not in values or values[key] is not None:
+                raise Tampered(f"a record deleted by transaction {head.sequence} is still in etcd")
             deleted.append(change.opaque_id)
             continue
         value = values.get(key)

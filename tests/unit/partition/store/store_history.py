@@ -70,7 +70,7 @@ class StoreHistory:
         """Return a replica that has applied all transactions in order."""
         replica = new_replica(keys or copy_of(self.new, 1), 0, 1)
         for revision, transaction in enumerate(self.transactions, start=2):
-            replica.apply(revision_of(transaction.puts, revision))
+            replica.apply(revision_of({**transaction.puts, **dict.fromkeys(transaction.deletes)}, revision))
         return replica
 
 

@@ -78,6 +78,14 @@ BUGS = {
         chain,
         "build_transaction",
         lambda real, *given: replace(real(*given), deletes=()),
+        "a transaction",
+    ),
+    "ignored deletion": (
+        chain,
+        "build_transaction",
+        lambda real, *given: real(
+            *given[:4], {name: new for name, new in given[4].items() if new}, *given[5:]
+        ),
         "deletion",
     ),
     "wrong id": (

@@ -48,7 +48,8 @@ class Pool:
         """Change the key. Another thread applies the change, so this fails if the caller holds the lock."""
         record = ObjectRecord(oid("key"), (f"{self.history.head.sequence:032x}",))
         self.history.commit({NAME: record})
-        revision = revision_of(dict(self.history.transactions[-1].puts), self.replica.revision + 1)
+        last = self.history.transactions[-1]
+        revision = revision_of({**last.puts, **dict.fromkeys(last.deletes)}, self.replica.revision + 1)
         follower = ThreadPoolExecutor(1)
         try:
             follower.submit(self.replica.apply, revision).result(timeout=10)

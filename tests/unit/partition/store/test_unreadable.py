@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from hsm_pool.common.secret import SecretBytes
+from hsm_pool.errors import VersionUnreadable
 from hsm_pool.partition.core.model import POOL, ObjectRecord, PrincipalRecord, name_of
+from hsm_pool.partition.core.objects.unreadable import placeholder
 from hsm_pool.partition.store import chain, codec
-from hsm_pool.partition.store.sealing import PoolKeys, Tampered
+from hsm_pool.partition.store.sealing import PoolKeys, Tampered, open_version, seal_material
 from tests.unit.partition.store.store_history import (
     POOL_ID,
     StoreHistory,
@@ -103,3 +107,12 @@ def test_bytes_that_the_chain_does_not_cover_are_tampering(history, record, read
 def test_any_exception_of_the_decoder_affects_only_the_versions(history, monkeypatch, read):
     monkeypatch.setattr(codec, "decode_version", lambda _: [].pop())
     assert read(history).unreadable.count() == 2
+
+
+def test_a_placeholder_is_unreadable_although_its_material_decrypts() -> None:
+    keys = PoolKeys.generate(POOL_ID, 1, SecretBytes(bytes(32)))
+    empty = placeholder(version(1).object_id, version(1).version_id)
+    sealed = seal_material(keys, empty.object_id, empty.version_id, empty.payload, SecretBytes(b""))
+    assert open_version(keys, replace(empty, sealed_material=sealed, created_ms=1)).reveal() == b""
+    with pytest.raises(VersionUnreadable):
+        open_version(keys, replace(empty, sealed_material=sealed))
