@@ -104,7 +104,6 @@ class Runner:
             generate_ten_officers()  # once, instead of in every child
         gc.freeze()  # otherwise each child's first collection copies the whole heap
         self._work(self)
-        session.config.option.no_summary = True
         return True
 
     @pytest.hookimpl(wrapper=True)
