@@ -24,7 +24,7 @@ def with_status(status: Status) -> Any:
         state_directory=SimpleNamespace(incarnation=1),
         attester=SimpleNamespace(attest=lambda *_: evidence_pb2.Evidence()),
         activation=SimpleNamespace(activated_by=lambda _: None),
-        lifecycle=SimpleNamespace(await_header=lambda: None),
+        lifecycle=SimpleNamespace(await_header=lambda: None, await_keys=lambda _: None),
     )
 
 

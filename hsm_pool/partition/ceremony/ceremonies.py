@@ -107,6 +107,7 @@ class Ceremonies:
             if self._partition.activation.activated_by(digest) is not None:
                 # That header is unverified: anyone who can write to the store could have replaced its file.
                 deadline = Deadline.after(limits.MUTATION_SECONDS_MAX)
+                self._partition.lifecycle.await_keys(deadline.remaining())  # a retry can overtake them
                 header = current_header(self._partition, certificates_der, required, deadline)
                 return completed_activation(header)
             status = self._partition.status  # the read of the store may have taken seconds

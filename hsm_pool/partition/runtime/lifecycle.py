@@ -22,6 +22,7 @@ from hsm_pool.partition.runtime.serving import Serving
 from hsm_pool.partition.runtime.status import (
     Event,
     HeaderApplied,
+    PartitionState,
     Quarantined,
     RuntimeCreated,
     Status,
@@ -184,6 +185,16 @@ class Lifecycle:
         Return whether the file now has every key that the keyring had before this call.
         """
         return self.send(_RetrySeal()) and not self._status.seal_failure
+
+    def await_keys(self, seconds: float) -> None:
+        """Wait until the partition has the pool's keys, is locked, or the time is up."""
+
+        def is_decided() -> bool:
+            status = self.status
+            return not status.needs_keys or status.phase is PartitionState.LOCKED
+
+        with self._changed:
+            self._changed.wait_for(is_decided, seconds)
 
     def await_header(self) -> None:
         """Wait until the partition's status shows the latest pool header that the replica has applied.

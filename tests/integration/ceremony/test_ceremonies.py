@@ -335,7 +335,6 @@ def test_a_retried_download_returns_the_same_file_and_a_new_one_is_rejected(
             assert provisioned.states() == ["PROVISIONED"] * 3, "every officer must prove their share first"
             progress = client.submit_share(0, begun.attempt_id, provisioned.submission(officer, begun))
             assert (progress.accepted, progress.complete) == (number, number == len(officers))
-    provisioned.await_states(["SERVING"] * 3)
     files = {begun.security_domain_file}
     for index in (0, 1, 2):
         with provisioned.client("administrator", partition=index) as client:
@@ -343,6 +342,7 @@ def test_a_retried_download_returns_the_same_file_and_a_new_one_is_rejected(
             assert repeated.complete
             files.add(repeated.security_domain_file)
     assert len(files) == 1
+    provisioned.await_states(["SERVING"] * 3)
     for index in range(3):
         with provisioned.client("administrator", partition=index) as client:
             assert client.download_security_domain(certificates, 2).security_domain_file in files
