@@ -150,6 +150,8 @@ class Note:
             root, previous = (base64.b64decode(match[name], validate=True) for name in ("root", "previous"))
         except binascii.Error:
             raise CheckpointInvalid("the hashes in a checkpoint must be base64") from None
+        if len(root) != HASH_BYTES or len(previous) != HASH_BYTES:
+            raise CheckpointInvalid(f"the hashes in a checkpoint must be {HASH_BYTES} bytes")
         checkpoint = Checkpoint(match["origin"], int(match["size"]), root, int(match["number"]), previous)
         if checkpoint.text != body + "\n":
             raise CheckpointInvalid("the checkpoint is not in its canonical form")

@@ -56,7 +56,7 @@ class Witness:
 
         Raises:
             CheckpointRefused: The checkpoint is not signed by that partition, or does not extend the last
-                witnessed one.
+                witnessed one, or the stored copy of that one is damaged.
         """
         key = SignerKey.from_message(request.signer)
         try:
@@ -80,7 +80,13 @@ class Witness:
             self._check_log_limit(checkpoint.partition)
             known_size, known_root = 0, EMPTY_ROOT
         else:
-            known = _proof_base(Note.parse(entry["checkpoint"]).checkpoint, committed)
+            try:
+                stored = Note.parse(entry["checkpoint"]).checkpoint
+            except CheckpointInvalid as error:
+                raise CheckpointRefused(
+                    f"the last cosigned checkpoint in the witness's {files.PEERS} is damaged: {error}"
+                ) from None
+            known = _proof_base(stored, committed)
             _check_order(known, checkpoint)
             known_size, known_root = known.size, known.root
         response = peer_pb2.CosignResponse(known_size=known_size, signer=self._signer.public.message())

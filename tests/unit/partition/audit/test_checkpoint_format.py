@@ -8,6 +8,7 @@ from dataclasses import replace
 import pytest
 
 from hsm_pool import limits
+from hsm_pool.errors import CheckpointRefused
 from hsm_pool.partition.audit import files
 from hsm_pool.partition.audit.checkpoint import (
     FIRST_PREVIOUS,
@@ -22,6 +23,8 @@ from hsm_pool.partition.audit.proof import Consistency, Inclusion, Proof
 from hsm_pool.partition.audit.signers import Signers
 from hsm_pool.partition.audit.tree import ProofRefused, Tree, leaf_hash
 from hsm_pool.partition.audit.verify import Verifier
+from hsm_pool.partition.audit.witness import Witness
+from mhsm.peer.v1 import peer_pb2
 from security_domain.encoding import canonical
 from tests.support.attested import POOL, TestPool
 
@@ -68,6 +71,34 @@ def test_a_malformed_note_is_rejected(signer, checkpoint, name):
     assert Note.parse(note.text) == note
     with pytest.raises(CheckpointInvalid):
         Note.parse(INVALID_NOTES[name](note.text))
+
+
+@pytest.mark.parametrize("field", ["root", "previous"])
+@pytest.mark.parametrize("length", [31, 33])
+def test_a_hash_of_another_length_is_rejected(signer, checkpoint, field, length):
+    """In base64, these lengths take 44 characters too."""
+    with pytest.raises(CheckpointInvalid):
+        Note.parse(signer.sign(replace(checkpoint, **{field: bytes(length)})).text)
+
+
+def test_a_witness_does_not_cosign_if_its_stored_checkpoint_is_damaged(
+    pool, signer, witness, checkpoint, tmp_path
+):
+    def restart_and_cosign(old_size):
+        request = peer_pb2.CosignRequest(
+            checkpoint=signer.sign(checkpoint).text, signer=signer.public.message(), old_size=old_size
+        )
+        return Witness(tmp_path, POOL, pool.anchors.owner_root, witness).cosign(request, 0).cosignature
+
+    assert restart_and_cosign(0)
+    assert restart_and_cosign(checkpoint.size)
+    path = tmp_path / files.PEERS
+    damaged = path.read_text().replace("number 1", "number ?")
+    path.write_text(damaged)
+    for old_size in (0, checkpoint.size):
+        with pytest.raises(CheckpointRefused, match=files.PEERS):
+            restart_and_cosign(old_size)
+    assert path.read_text() == damaged
 
 
 def test_an_unsigned_note_is_rejected(pool, checkpoint):
