@@ -279,11 +279,14 @@ def poll(settings: FabricSettings, client: EnclaveClient, before: PoolSnapshot |
     return snapshot
 
 
-def poll_or_exit(settings: FabricSettings, client: EnclaveClient) -> PoolSnapshot:
-    """Return the pool's current state, or exit with an error if no partition responds."""
+def poll_or_exit(settings: FabricSettings, client: EnclaveClient, *, definite: bool = True) -> PoolSnapshot:
+    """Return the pool's current state, or exit with an error if no partition responds.
+
+    ``definite`` must be false if the command has already acted on the pool.
+    """
     snapshot = poll(settings, client)
     if snapshot.responding_count == 0:
-        fail("no partition responds", "mhsm up\nmhsm-fabric status", EXIT_UNREACHABLE)
+        fail("no partition responds", "mhsm up\nmhsm-fabric status", EXIT_UNREACHABLE, definite=definite)
     return snapshot
 
 

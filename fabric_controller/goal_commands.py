@@ -276,9 +276,9 @@ def _last_incarnation(settings: FabricSettings, view: PartitionView) -> int:
     return seen if isinstance(seen, int) and 0 <= seen <= INCARNATION_MAX else 0
 
 
-def _poll_pool(settings: FabricSettings) -> PoolSnapshot:
+def _poll_pool(settings: FabricSettings, *, definite: bool = True) -> PoolSnapshot:
     with open_client(settings) as client:
-        return poll_or_exit(settings, client)
+        return poll_or_exit(settings, client, definite=definite)
 
 
 def _incarnations(snapshot: PoolSnapshot, partitions: tuple[int, ...]) -> dict[int, int]:
@@ -331,10 +331,12 @@ def _submit_goal(
             suggestion="mhsm-fabric status --watch",
         )
     _follow(settings, entries_seen)
-    if isinstance(goal, RollOut) and goal.rollback and canary_rollback(_poll_pool(settings)):
+    if isinstance(goal, RollOut) and goal.rollback and canary_rollback(_poll_pool(settings, definite=False)):
         # A controller of release 1.2 takes a rollback to the installed firmware for a restart.
         fail(
-            "the running controller is too old for this rollback", "mhsm down\nmhsm up\nmhsm-fabric rollback"
+            "the running controller is too old for this rollback",
+            "mhsm down\nmhsm up\nmhsm-fabric rollback",
+            definite=False,
         )
     with contextlib.closing(open_journal(settings)) as journal:
         stays_out = sorted(journal.work.drained & set(partitions_of(goal)))

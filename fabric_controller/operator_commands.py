@@ -254,7 +254,7 @@ def failover(settings: FabricSettings, *, dry_run: bool, as_json: bool) -> None:
 def _await_successor(settings: FabricSettings, client: EnclaveClient, holder: int) -> int | None:
     until = time.monotonic() + HANDOVER_SECONDS
     while time.monotonic() < until:
-        found = poll_or_exit(settings, client).housekeeper
+        found = poll_or_exit(settings, client, definite=False).housekeeper
         if found not in {None, holder}:
             return found
         time.sleep(POLL_SECONDS)

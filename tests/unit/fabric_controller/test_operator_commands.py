@@ -155,7 +155,7 @@ def test_a_goal_is_not_reported_as_done_if_it_is_abandoned_or_no_controller_runs
 @pytest.mark.usefixtures("journal")
 def test_a_failover_fails_if_no_partition_takes_the_role(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(operator_commands, "open_client", nullcontext)
-    monkeypatch.setattr(operator_commands, "poll_or_exit", lambda *_: SimpleNamespace(housekeeper=0))
+    monkeypatch.setattr(operator_commands, "poll_or_exit", lambda *_, **__: SimpleNamespace(housekeeper=0))
     monkeypatch.setattr(operator_commands, "_send", lambda *_: None)
     monkeypatch.setattr(operator_commands, "HANDOVER_SECONDS", 0.01)
     monkeypatch.setattr("fabric_controller.planner.others_serving", lambda *_: 2)
