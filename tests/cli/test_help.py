@@ -53,17 +53,27 @@ def test_each_command_has_a_section_and_a_whole_summary_on_one_line(path: str) -
     if group.headings:
         assert list(group.headings) == names, "add the command to one of the group's sections"
     rows = [row for section in listing(f"{path} --help").values() for row in section.items()]
-    assert [name for name, _ in rows] == names, "a summary needs a second line: set short_help"
+    visible = [name for name in names if not group.get_command(context, name).hidden]
+    assert [name for name, _ in rows] == visible, "a summary needs a second line: set short_help"
     for name, summary in rows:
         assert group.get_command(context, name).name == name
         assert summary.endswith(".")
         assert not summary.endswith(("...", "e.g."))
 
 
-def test_help_starts_with_an_example_and_the_most_used_command() -> None:
+def test_help_starts_with_examples_and_the_first_command_to_run() -> None:
     introduction, _, commands = CliRunner().invoke(mhsm, "--help").output.partition("Get started:")
     assert "\n    mhsm run --temporary -- python app.py\n" in introduction
-    assert commands.split()[0] == "run"
+    assert commands.split()[0] == "setup"
+
+
+def test_clients_ceremonies_and_chaos_tests_come_first() -> None:
+    assert list(listing("--help"))[1:4] == ["Keys and gRPC clients", "Ceremonies and recovery", "Chaos tests"]
+
+
+def test_an_internal_command_is_available_but_not_listed() -> None:
+    assert "pytest-server" not in CliRunner().invoke(mhsm, "--help").output
+    assert CliRunner().invoke(mhsm, "pytest-server --help").exit_code == 0
 
 
 def sections_of(navigation: list[dict[str, Any]]) -> Iterator[tuple[str, set[str]]]:

@@ -16,7 +16,8 @@ class Deferred(NamedTuple):
     name: str
     where: str
     """``module:attribute``. A module name that starts with a dot is relative to ``hsm_pool.cli``."""
-    help: str
+    help: str | None
+    """The summary in the group's help, or None for a hidden command."""
 
 
 Sections = Mapping[str, Sequence[Deferred | str]]
@@ -61,6 +62,8 @@ class LazyGroup(click.Group):
                 summary = self.deferred[name].help
             else:
                 summary = self.commands[name].get_short_help_str(limit=sys.maxsize)
+            if summary is None:
+                continue
             sections.setdefault(self.headings.get(name, "Commands"), []).append((name.ljust(width), summary))
         for heading, rows in sections.items():
             with formatter.section(heading):
