@@ -157,6 +157,8 @@ nav:
       - reference/data-directory.md
       - reference/tested-with.md
       - reference/glossary.md
+      - reference/other-emulators.md
+      - reference/upgrade-notes.md
   - Development:
       - development/testing.md
       - development/threading.md

@@ -60,7 +60,7 @@ with socket.create_connection((proxy.hostname, proxy.port)) as tunnel:
 def machine(tmp_path, monkeypatch):
     """A machine whose working directory has the README's programs."""
     monkeypatch.chdir(tmp_path)
-    (tmp_path / "app.py").write_text(documented_program("../README.md", "# Managed HSM pool simulator"))
+    (tmp_path / "app.py").write_text(documented_program("../README.md", "## Run an Azure program"))
     (tmp_path / "sign.py").write_text(documented_program("../README.md", "## Call the partitions over gRPC"))
     with unprivileged_machine() as enter:
         machine = Machine([*enter, f"--wd={tmp_path}"], tmp_path)

@@ -37,6 +37,6 @@ def test_data_stays_readable_after_its_protecting_key_is_rotated(pool: RunningPo
 
 
 def test_the_program_in_the_readme_runs_with_its_production_url(pool: RunningPool) -> None:
-    program = documented_program("../README.md", "# Managed HSM pool simulator")
+    program = documented_program("../README.md", "## Run an Azure program")
     printed = run_python(program, proxy_variables(pool.directory))
     assert printed.startswith("https://contoso.managedhsm.azure.net/keys/signer/")

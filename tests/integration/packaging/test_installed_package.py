@@ -147,7 +147,7 @@ def check_first_use(package: InstalledPackage, tmp_path: Path, *commands: tuple[
         for command in commands:
             run(*command)
         assert run("id", "-u") != "0\n"
-        pool = ("--data-dir", "mhsm-tour/pool")
+        pool = ("--data-dir", "azure-pool")
         try:
             example = tutorials.section((ROOT / "README.md").read_text(), "Run an Azure program")
             tutorials.follow(example, enter, package.environment, package.home)
