@@ -1,1 +1,0 @@
-"""Starts, isolates and restarts a pool's processes."""

@@ -1,1 +1,0 @@
-"""The jobs of :mod:`hsm_pool.node.supervisor`, one in each module."""
