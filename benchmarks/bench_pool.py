@@ -19,9 +19,10 @@ from cryptography.hazmat.primitives import serialization
 
 from benchmarks.processor_time import cpu_seconds
 from benchmarks.request import Request
-from hsm_pool.client import development_client, tokens
+from hsm_pool.client import tokens
 from hsm_pool.client.connection import Connection, NoConnection, load_connection
 from hsm_pool.client.pool import Pool
+from hsm_pool.data_directory import development_client
 from hsm_pool.errors import MHSMError
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
 from mhsm.enclave.v1 import enclave_pb2

@@ -20,7 +20,7 @@ from benchmarks.bench_pool import BenchmarkPool
 from hsm_pool.client.aio import AsyncPool
 from hsm_pool.errors import MHSMError
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
-from hsm_pool.tools.temporary_data import temporary_data_directory
+from hsm_pool.tools.harness.temporary_data import temporary_data_directory
 
 CLIENTS = ("asyncio", "threads")
 OPERATIONS = ("read", "write")

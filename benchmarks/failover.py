@@ -15,7 +15,7 @@ from benchmarks.bench_pool import PARTITIONS, BenchmarkPool
 from benchmarks.faults import LOAD_SECONDS, Load
 from benchmarks.summaries import tail
 from hsm_pool.cloud.region_controls import Regions
-from hsm_pool.common import azure_hosts
+from hsm_pool.common.azure import azure_hosts
 from hsm_pool.tools.chaos.under_test import PARTS, PoolUnderTest
 
 if TYPE_CHECKING:

@@ -15,10 +15,10 @@ import grpc
 
 from benchmarks.bench_pool import BenchmarkPool
 from benchmarks.request import Request
-from hsm_pool.client import channels
 from hsm_pool.client.connection import Connection
 from hsm_pool.client.pool import Pool
-from hsm_pool.common.inner_channels import DIRECT
+from hsm_pool.client.transport import channels
+from hsm_pool.common.network.inner_channels import DIRECT
 from mhsm.crypto.v1 import crypto_pb2, crypto_pb2_grpc
 from mhsm.keys.v1 import keys_pb2
 

@@ -13,9 +13,9 @@ from statistics import median
 
 from benchmarks.bench_pool import BenchmarkPool
 from benchmarks.summaries import alternate
-from hsm_pool.common import interpreter
+from hsm_pool.common.process import interpreter
 from hsm_pool.limits import PARTITIONS
-from hsm_pool.tools.temporary_data import temporary_data_directory
+from hsm_pool.tools.harness.temporary_data import temporary_data_directory
 
 _ROUNDS = 3
 _RATIO_MAX = 2.0

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from benchmarks.bench_pool import BenchmarkPool
 from hsm_pool.client.pool import Pool
-from hsm_pool.client.retry import retriable
+from hsm_pool.client.transport.retry import retriable
 from hsm_pool.errors import MHSMError
 
 _WRITERS = 12

@@ -17,8 +17,8 @@ from statistics import median
 from benchmarks import earlier
 from benchmarks.bench_pool import BenchmarkPool
 from benchmarks.summaries import alternate
-from hsm_pool.common import interpreter
-from hsm_pool.tools.temporary_data import temporary_data_directory
+from hsm_pool.common.process import interpreter
+from hsm_pool.tools.harness.temporary_data import temporary_data_directory
 from tests.upgrade.released import LATEST, Program, unpack
 
 _ROUNDS = 15

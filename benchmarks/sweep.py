@@ -11,8 +11,8 @@ import tempfile
 import time
 from pathlib import Path
 
-from hsm_pool.tools.operator_command import mhsm
-from hsm_pool.tools.temporary_data import temporary_data_directory
+from hsm_pool.tools.harness.operator_command import mhsm
+from hsm_pool.tools.harness.temporary_data import temporary_data_directory
 
 _RATIO_MAX = 1.5
 _REQUESTS = 5

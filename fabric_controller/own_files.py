@@ -1,7 +1,7 @@
 """Opens files in the controller's directory safely, even when root opens files that another user controls.
 
 Symbolic links are not followed and FIFOs do not block (CWE-59). This mirrors
-:mod:`hsm_pool.common.regular_files`, which the controller may not import.
+:mod:`hsm_pool.common.files.regular_files`, which the controller may not import.
 """
 
 from __future__ import annotations

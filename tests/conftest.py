@@ -17,7 +17,8 @@ import hypothesis
 import pytest
 import structlog
 
-from hsm_pool.client import calls, channels, hedging
+from hsm_pool.client import calls
+from hsm_pool.client.transport import channels, hedging
 from hsm_pool.common import logs
 from hsm_pool.node.provisioning import pki
 from tests.selection import is_full, is_last_of_group, is_soak

@@ -17,9 +17,9 @@ from pathlib import Path
 from typing import Final
 
 from hsm_pool.cli.common.terminal import echo
+from hsm_pool.client.azure.shared_rest_port import SharedPortConnection
 from hsm_pool.client.connection import NoConnection, default_data_directory, load_running
-from hsm_pool.client.shared_rest_port import SharedPortConnection
-from hsm_pool.common import interpreter
+from hsm_pool.common.process import interpreter
 
 DEPLOYED: Final = Path("/var/lib/mhsm/pool")
 """The path at which deploy/compose.yaml and deploy/kubernetes.yaml mount one machine's data directory."""
@@ -67,7 +67,7 @@ def _check_programs() -> None:
     """Exit if a program is missing that is needed before, or instead of, the checks of ``mhsm up``."""
     from hsm_pool.cli.common import programs
     from hsm_pool.cli.common.exit_codes import Failure
-    from hsm_pool.cli.pool import etcd_change, prerequisites
+    from hsm_pool.cli.pool.up import etcd_change, prerequisites
 
     try:
         programs.require_setpriv()
@@ -80,8 +80,8 @@ def _check_programs() -> None:
 
 def _start_console() -> None:
     """Start ``mhsm console`` if MHSM_CONSOLE_SECRET is set. The console exits when this process does."""
-    from hsm_pool.cli.pool import up_options
-    from hsm_pool.node.supervision.processes import with_parent_death_signal
+    from hsm_pool.cli.pool.up import up_options
+    from hsm_pool.node.process_control.processes import with_parent_death_signal
 
     if not os.environ.get("MHSM_CONSOLE_SECRET"):
         return

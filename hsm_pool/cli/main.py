@@ -13,7 +13,7 @@ from hsm_pool.cli.common.platforms import PlatformGroup
 _SECTIONS: Sections = {
     "Get started": [
         Deferred("setup", ".pool.setup_command:setup", "Install etcd, which a pool needs."),
-        Deferred("up", ".pool.up_command:up", "Start a pool, creating it if necessary."),
+        Deferred("up", ".pool.up.up_command:up", "Start a pool, creating it if necessary."),
         Deferred("status", ".pool.status_command:status", "Show the state of each partition."),
         Deferred("down", ".pool.pool_commands:down", "Stop a pool; nothing is deleted."),
         Deferred("demo", ".tools.demo_commands:demo", "Run a demonstration on a temporary pool."),
@@ -78,10 +78,12 @@ _SECTIONS: Sections = {
         ),
     ],
     "Azure programs": [
-        Deferred("run", ".pool.run_command:run", "Run a program against the pool, with its Azure URLs."),
-        Deferred("env", ".pool.env_commands:env", "Print environment variables for Azure SDKs."),
-        Deferred("az-setup", ".pool.env_commands:az_setup", "Prepare az for this pool."),
-        Deferred("deploy", ".pool.deploy_command:deploy", "Deploy a Bicep file or an ARM template."),
+        Deferred(
+            "run", ".pool.programs.run_command:run", "Run a program against the pool, with its Azure URLs."
+        ),
+        Deferred("env", ".pool.programs.env_commands:env", "Print environment variables for Azure SDKs."),
+        Deferred("az-setup", ".pool.programs.env_commands:az_setup", "Prepare az for this pool."),
+        Deferred("deploy", ".pool.programs.deploy_command:deploy", "Deploy a Bicep file or an ARM template."),
         Deferred("access", ".access.report_commands:access_group", "Find the roles that a program needs."),
         Deferred("compat", ".tools.compat_commands:compat_group", "Report requests that Azure would reject."),
         Deferred(

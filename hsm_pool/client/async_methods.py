@@ -6,9 +6,10 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from datetime import datetime
 from typing import Any, Literal
 
-from hsm_pool.client import (
+from hsm_pool.client import calls
+from hsm_pool.client.base_methods import AsyncBaseMethods
+from hsm_pool.client.builders import (
     backup_calls,
-    calls,
     certificate_calls,
     compat_calls,
     role_calls,
@@ -16,10 +17,9 @@ from hsm_pool.client import (
     testing_calls,
     vault_calls,
 )
-from hsm_pool.client.base_methods import AsyncBaseMethods
+from hsm_pool.client.builders.testing_calls import Duration
 from hsm_pool.client.calls import VersionedBytes
 from hsm_pool.client.messages import named_fields
-from hsm_pool.client.testing_calls import Duration
 from mhsm.certificates.v1 import certificates_pb2
 from mhsm.compat.v1 import compat_pb2
 from mhsm.crypto.v1 import crypto_pb2

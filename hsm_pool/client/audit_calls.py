@@ -14,10 +14,10 @@ from typing import Any
 from hsm_pool.client import real_clock, stubs
 from hsm_pool.client.calls import Call
 from hsm_pool.client.connection import Connection
-from hsm_pool.client.outages import Outages
 from hsm_pool.client.pool import Pool
-from hsm_pool.common.atomic_write import publish, write_atomically
-from hsm_pool.common.audit_export import PEERS_AFTER
+from hsm_pool.client.transport.outages import Outages
+from hsm_pool.common.audit.audit_export import PEERS_AFTER
+from hsm_pool.common.files.atomic_write import publish, write_atomically
 from hsm_pool.errors import MHSMError
 from mhsm.audit.v1 import audit_pb2
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from hsm_pool import limits
 from hsm_pool.client import audit_calls
 from hsm_pool.client.pool import Pool
-from hsm_pool.common.audit_record import AuditRecord
+from hsm_pool.common.audit.audit_record import AuditRecord
 from mhsm.audit.v1 import audit_pb2
 
 ReportDamage = Callable[[str], None]

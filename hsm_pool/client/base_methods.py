@@ -10,15 +10,11 @@ from contextlib import suppress
 from datetime import datetime
 from typing import Any, TypeVar
 
-from hsm_pool.client import (
-    calls,
-    ceremony_options,
-    compat_calls,
-    outages,
-    testing_calls,
-)
+from hsm_pool.client import calls
+from hsm_pool.client.builders import ceremony_options, compat_calls, testing_calls
 from hsm_pool.client.calls import Call
 from hsm_pool.client.connection import Connection
+from hsm_pool.client.transport import outages
 from hsm_pool.errors import MHSMError, VersionsDiffer
 from mhsm.compat.v1 import compat_pb2
 from mhsm.evidence.v1 import evidence_pb2

@@ -8,7 +8,7 @@ from typing import Any, Final
 from hsm_pool.client.calls import Call
 from hsm_pool.client.errors import CallIndefinite, CallRefused, from_status
 from hsm_pool.client.pool import Pool
-from hsm_pool.client.retry import retriable
+from hsm_pool.client.transport.retry import retriable
 from hsm_pool.errors import VersionUnreadable
 from mhsm.batch.v1 import batch_pb2, batch_pb2_grpc
 

@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from hsm_pool.client.data_directory import version_note
-from hsm_pool.common.moved_directory import is_same_file
+from hsm_pool.common.files.moved_directory import is_same_file
+from hsm_pool.data_directory.pool_files import version_note
 from security_domain.versions import other_version
 
 __all__ = ["Connection", "NoClient", "NoConnection"]

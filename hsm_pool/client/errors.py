@@ -1,15 +1,15 @@
 """Errors raised by the client itself. Errors returned by the pool are in :mod:`hsm_pool.errors`."""
 
-from hsm_pool.common.rpc_errors import (
+from hsm_pool.common.network.rpc_errors import (
     CallIndefinite,
     CallRefused,
     PoolClosed,
     PoolUnreachable,
     SignatureInvalid,
 )
-from hsm_pool.common.rpc_errors import ClientError as ClientError  # noqa: PLC0414
-from hsm_pool.common.rpc_errors import from_rpc as from_rpc  # noqa: PLC0414
-from hsm_pool.common.rpc_errors import from_status as from_status  # noqa: PLC0414
+from hsm_pool.common.network.rpc_errors import ClientError as ClientError  # noqa: PLC0414
+from hsm_pool.common.network.rpc_errors import from_rpc as from_rpc  # noqa: PLC0414
+from hsm_pool.common.network.rpc_errors import from_status as from_status  # noqa: PLC0414
 from hsm_pool.errors import CommitUnknown, FaultInjected, MHSMError, StoreUnavailable
 
 __all__ = ["CallIndefinite", "CallRefused", "NoResponse", "PoolClosed", "PoolUnreachable", "SignatureInvalid"]

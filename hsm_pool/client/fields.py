@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TypedDict
 
-from hsm_pool.client.token_cache import Credential
+from hsm_pool.client.transport.token_cache import Credential
 
 
 class PoolOptions(TypedDict, total=False):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from hsm_pool.common.jwk import material as material  # noqa: PLC0414 - exported
-from hsm_pool.common.jwk import operations as operations  # noqa: PLC0414 - exported
+from hsm_pool.common.keys.jwk import material as material  # noqa: PLC0414 - exported
+from hsm_pool.common.keys.jwk import operations as operations  # noqa: PLC0414 - exported
 
 __all__ = ["material"]

@@ -15,7 +15,7 @@ from typing import Any, Protocol
 
 import fsspec
 
-from hsm_pool.common.atomic_write import create_directories, write_new_file
+from hsm_pool.common.files.atomic_write import create_directories, write_new_file
 from hsm_pool.errors import InvalidField, KeyExists
 
 __all__ = ["open_location"]

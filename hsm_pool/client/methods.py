@@ -7,22 +7,22 @@ from contextlib import suppress
 from datetime import datetime
 from typing import Any, Literal, TypeVar
 
-from hsm_pool.client import (
+from hsm_pool.client import calls
+from hsm_pool.client.builders import (
     backup_calls,
-    calls,
     ceremony_options,
     certificate_calls,
     compat_calls,
-    outages,
     role_calls,
     secret_calls,
     testing_calls,
     vault_calls,
 )
+from hsm_pool.client.builders.testing_calls import Duration
 from hsm_pool.client.calls import Call, VersionedBytes
 from hsm_pool.client.connection import Connection
 from hsm_pool.client.messages import named_fields
-from hsm_pool.client.testing_calls import Duration
+from hsm_pool.client.transport import outages
 from hsm_pool.errors import MHSMError, VersionsDiffer
 from mhsm.certificates.v1 import certificates_pb2
 from mhsm.compat.v1 import compat_pb2

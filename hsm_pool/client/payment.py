@@ -9,11 +9,11 @@ from pathlib import Path
 from typing import Any, Final, Self
 
 from hsm_pool.client.calls import Call, Kind
-from hsm_pool.client.channels import reject_expired
 from hsm_pool.client.connection import Connection, NoClient, PaymentConnection, load_running
 from hsm_pool.client.errors import PoolUnreachable
 from hsm_pool.client.messages import request_id_or_new
 from hsm_pool.client.pool import Pool
+from hsm_pool.client.transport.channels import reject_expired
 from hsm_pool.errors import OperationNotPermitted, PayloadTooLarge
 from mhsm.payment.v1 import payment_pb2, payment_pb2_grpc
 

@@ -14,15 +14,22 @@ from typing import Any, Self, TypeVar, Unpack
 
 import grpc
 
-from hsm_pool.client import channels, key_names, outages, real_clock, streamed_calls, stubs
-from hsm_pool.client.call_stream import CallStream
+from hsm_pool.client import key_names, real_clock, stubs
 from hsm_pool.client.calls import ATTEMPT_SECONDS, CALL_SECONDS, LEASE_PAUSE_SECONDS, LEASE_SECONDS, Call
 from hsm_pool.client.connection import Connection, load_running
 from hsm_pool.client.errors import PoolClosed, for_read, from_rpc
 from hsm_pool.client.fields import PoolOptions
-from hsm_pool.client.hedged_call import HEALTH_SECONDS, Balancer, HealthCheck, HedgedCall, Send
 from hsm_pool.client.methods import Methods
-from hsm_pool.client.token_cache import DEFAULT_SCOPE, Credential, Metadata, TokenCache, is_asynchronous
+from hsm_pool.client.transport import channels, outages, streamed_calls
+from hsm_pool.client.transport.call_stream import CallStream
+from hsm_pool.client.transport.hedged_call import HEALTH_SECONDS, Balancer, HealthCheck, HedgedCall, Send
+from hsm_pool.client.transport.token_cache import (
+    DEFAULT_SCOPE,
+    Credential,
+    Metadata,
+    TokenCache,
+    is_asynchronous,
+)
 from hsm_pool.errors import MHSMError, NotFresh, Unauthenticated
 from mhsm.crypto.v1 import crypto_pb2
 

@@ -11,10 +11,10 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.client import development_client
 from hsm_pool.client.connection import FILE, Connection
-from hsm_pool.common import microsoft_applications
-from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.azure import microsoft_applications
+from hsm_pool.common.files.atomic_write import write_atomically
+from hsm_pool.data_directory import development_client
 
 NAMES_MAX: Final = 2_000
 _DIRECTORY: Final = "principals"

@@ -13,9 +13,10 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any, Final, Literal
 
-from hsm_pool.client import nested_pools, real_clock
-from hsm_pool.common.atomic_write import remove_durably, write_atomically
-from hsm_pool.common.regular_files import read_own_file
+from hsm_pool.client import real_clock
+from hsm_pool.common.files.atomic_write import remove_durably, write_atomically
+from hsm_pool.common.files.regular_files import read_own_file
+from hsm_pool.data_directory import nested_pools
 from hsm_pool.errors import MHSMError
 
 DIRECTORY: Final = "regions"

@@ -15,14 +15,18 @@ from typing import Final, TypeVar
 
 import grpc
 
-from hsm_pool.client import channels, hsm_routes, real_clock, region_files, stubs, testing_calls
+from hsm_pool.client import real_clock, region_files, stubs
+from hsm_pool.client.builders import testing_calls
 from hsm_pool.client.calls import ATTEMPT_SECONDS, Call, partition_status
 from hsm_pool.client.connection import Connection, NoConnection, load_running
-from hsm_pool.client.data_directory import is_pool
 from hsm_pool.client.errors import CallIndefinite, ClientError
 from hsm_pool.client.messages import message
 from hsm_pool.client.region_files import ControlFailed, Observation, RegionFiles, condition
-from hsm_pool.common import durations, region, timestamps
+from hsm_pool.client.transport import channels
+from hsm_pool.common import durations, timestamps
+from hsm_pool.common.azure import region
+from hsm_pool.data_directory import hsm_routes
+from hsm_pool.data_directory.pool_files import is_pool
 from hsm_pool.errors import AvailabilityError, InvalidField, MHSMError, PermissionDenied, PoolLocked
 from hsm_pool.limits import PARTITIONS
 from mhsm.enclave.v1 import enclave_pb2
@@ -372,7 +376,7 @@ def is_region(directory: Path | str) -> bool:
 def before_reset(connection: Connection) -> None:
     """Undo the controls of an extended testing pool. Any other pool will reject the reset."""
     if is_region(connection.data_directory):
-        from hsm_pool.client import node_settings  # slow to import
+        from hsm_pool.data_directory import node_settings  # slow to import
 
         if node_settings.partition(Path(connection.data_directory), 0).testing:
             RegionPair(connection.data_directory).heal()

@@ -11,8 +11,8 @@ from typing import Any
 
 from hsm_pool.client import principal_names
 from hsm_pool.client.connection import Connection, NotAClientDirectory
-from hsm_pool.common import issuer_server
-from hsm_pool.common.development_authority import NAME as DEVELOPMENT_AUTHORITY
+from hsm_pool.common.azure.development_authority import NAME as DEVELOPMENT_AUTHORITY
+from hsm_pool.common.network import issuer_server
 from hsm_pool.common.settings import Identity
 
 __all__ = ["development_attestation", "development_authority"]

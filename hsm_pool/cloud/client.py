@@ -15,7 +15,7 @@ from urllib.parse import urlencode, urlsplit
 from hsm_pool import limits
 from hsm_pool.client import real_clock, tokens
 from hsm_pool.client.connection import Connection, GatewayConnection
-from hsm_pool.common import azure_hosts
+from hsm_pool.common.azure import azure_hosts
 
 _TIMEOUT_SECONDS: Final = 60.0
 _RETRY_SECONDS: Final = 0.2

@@ -14,7 +14,7 @@ other machines cannot reach that endpoint directly.
 
 from __future__ import annotations
 
-from hsm_pool.common import fast_imports
+from hsm_pool.common.process import fast_imports
 
 # isort: split
 
@@ -35,14 +35,16 @@ from typing import Final, cast
 import uvloop
 
 from hsm_pool import limits
-from hsm_pool.client.proxy_settings import Proxy, ProxySettings
-from hsm_pool.cloud import failover, outbound, private_network, routes
-from hsm_pool.cloud.balancer import Backend, Balancer
+from hsm_pool.client.azure.proxy_settings import Proxy, ProxySettings
 from hsm_pool.cloud.blobs import lookup
-from hsm_pool.cloud.settings import LOOPBACK
-from hsm_pool.common import azure_hosts, logs, open_files
-from hsm_pool.common.connections import LimitWarning, is_idle
-from hsm_pool.common.isolated_addresses import is_isolated
+from hsm_pool.cloud.routing import failover, outbound, private_network, routes
+from hsm_pool.cloud.routing.balancer import Backend, Balancer
+from hsm_pool.common import logs
+from hsm_pool.common.azure import azure_hosts
+from hsm_pool.common.azure.isolated_addresses import is_isolated
+from hsm_pool.common.network.connections import LimitWarning, is_idle
+from hsm_pool.common.process import open_files
+from hsm_pool.data_directory.cloud_settings import LOOPBACK
 
 fast_imports.finish_imports()
 

@@ -10,7 +10,7 @@ from http import HTTPStatus
 from typing import Any
 from urllib.parse import parse_qsl, unquote
 
-from hsm_pool.common.request_bounds import load_json
+from hsm_pool.common.network.request_bounds import load_json
 from hsm_pool.errors import InvalidField
 
 

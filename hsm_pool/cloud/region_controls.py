@@ -5,14 +5,15 @@ from __future__ import annotations
 from typing import Any, Final
 from urllib.parse import quote
 
-from hsm_pool.client import development_client, real_clock
+from hsm_pool.client import real_clock
 from hsm_pool.client.connection import load_running
 from hsm_pool.client.pool import Pool
 from hsm_pool.client.region_files import ControlFailed
 from hsm_pool.client.region_pair import LostChanges, RegionPair
-from hsm_pool.cloud import routes
 from hsm_pool.cloud.client import CloudClient
 from hsm_pool.cloud.resource_manager.fields import location_name
+from hsm_pool.cloud.routing import routes
+from hsm_pool.data_directory import development_client
 
 __all__ = ["Regions"]
 

@@ -13,8 +13,8 @@ from typing import Final, TypeVar
 import grpc
 
 from hsm_pool import limits
-from hsm_pool.common import inner_channels
-from hsm_pool.common.rpc_errors import from_rpc
+from hsm_pool.common.network import inner_channels
+from hsm_pool.common.network.rpc_errors import from_rpc
 from mhsm.region.v1 import region_pb2
 from mhsm.region.v1.region_pb2 import REGION_PHASE_EMPTY, REGION_PHASE_SERVING, RegionStatus
 from mhsm.region.v1.region_pb2_grpc import RegionServiceStub

@@ -19,7 +19,7 @@ from typing import Any, Literal, TypeVar
 
 from hsm_pool import limits
 from hsm_pool.common import host_names
-from hsm_pool.common.moved_directory import relocate
+from hsm_pool.common.files.moved_directory import relocate
 from hsm_pool.errors import InvalidField
 
 REST_SOCKET = "MHSM_REST_SOCKET"
@@ -284,7 +284,7 @@ class PartitionSettings:
     external_key_manager: str | None = None
     """The only external key manager allowed, HOST or HOST:PORT. Older settings files lack this field."""
     strict: bool = False
-    """Whether REST requests that break a rule of :mod:`~hsm_pool.common.compat_rules` are rejected."""
+    """Whether REST requests that break a rule of :mod:`~hsm_pool.common.azure.compat_rules` are rejected."""
     strict_except: tuple[str, ...] = ()
     """The rules that strict mode does not enforce."""
     testing: bool = False

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from hsm_pool.client.azure_environment import vault_url
+from hsm_pool.client.azure.azure_environment import vault_url
 from hsm_pool.client.connection import Connection
-from hsm_pool.common import azure_hosts
+from hsm_pool.common.azure import azure_hosts
 from hsm_pool.console.objects import Item, Kind
 
 

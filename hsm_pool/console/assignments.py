@@ -14,9 +14,9 @@ from typing import Final
 from hsm_pool.cli.access.role_commands import definitions
 from hsm_pool.client.pool import Pool
 from hsm_pool.cloud.client import CloudError
-from hsm_pool.common import action_patterns
+from hsm_pool.common.azure import action_patterns
+from hsm_pool.common.azure.resource_ids import SUBSCRIPTION_KEY, ResourceId, contains
 from hsm_pool.common.guids import GUID
-from hsm_pool.common.resource_ids import SUBSCRIPTION_KEY, ResourceId, contains
 from hsm_pool.console.cloud import Cloud
 from hsm_pool.console.permissions import Need
 from hsm_pool.errors import PermissionDenied

@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 from typing import Any, Final
 
 from hsm_pool.cli.common.terminal import escape
-from hsm_pool.common.secret_properties import PROPERTIES
+from hsm_pool.common.azure.secret_properties import PROPERTIES
 from hsm_pool.console.forms import Field, Values, lines
 from hsm_pool.console.objects import Item
 from hsm_pool.errors import InvalidField

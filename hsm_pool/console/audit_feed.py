@@ -14,8 +14,8 @@ from hsm_pool.cli.audit.audit_commands import Entry, read_entries
 from hsm_pool.cli.common.exit_codes import Failure
 from hsm_pool.client import audit_calls
 from hsm_pool.client.pool import Pool
-from hsm_pool.common.audit_record import AuditRecord
-from hsm_pool.common.threads import NO_THREAD, try_start
+from hsm_pool.common.audit.audit_record import AuditRecord
+from hsm_pool.common.process.threads import NO_THREAD, try_start
 from hsm_pool.console import processes
 from hsm_pool.console.own_reads import OwnReads
 from hsm_pool.errors import InvalidField, MHSMError, PermissionDenied

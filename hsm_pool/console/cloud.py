@@ -13,7 +13,7 @@ from hsm_pool.cli.common.input_files import read_token
 from hsm_pool.client import tokens
 from hsm_pool.client.connection import GatewayConnection
 from hsm_pool.cloud.client import CloudClient, CloudError, Document, sign_in
-from hsm_pool.common import azure_hosts
+from hsm_pool.common.azure import azure_hosts
 from hsm_pool.console.clients import ADMINISTRATOR, Clients, token_caller
 from hsm_pool.errors import PermissionDenied
 from hsm_pool.limits import TOKEN_BYTES_MAX

@@ -20,7 +20,7 @@ from hsm_pool.cli.common.input_files import read_token
 from hsm_pool.cli.common.options import EXISTING_FILE, data_directory_option, json_option
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.common.terminal import echo
-from hsm_pool.common import interpreter
+from hsm_pool.common.process import interpreter
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp

@@ -7,7 +7,7 @@ import time
 
 from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 
-from hsm_pool.common.connections import LimitWarning
+from hsm_pool.common.network.connections import LimitWarning
 
 _warning = LimitWarning("console")
 

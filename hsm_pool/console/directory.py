@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from hsm_pool.cloud.client import Document
-from hsm_pool.common.resource_ids import ResourceId
+from hsm_pool.common.azure.resource_ids import ResourceId
 from hsm_pool.console.cloud import Cloud
 
 MANAGED_IDENTITY, SERVICE_PRINCIPAL, GROUP = "managed identity", "service principal", "group"

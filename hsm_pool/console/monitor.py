@@ -19,10 +19,10 @@ from typing import Any, Final
 from fabric_controller import journal
 from hsm_pool.client.connection import Connection, PartitionConnection
 from hsm_pool.client.region_pair import Status
-from hsm_pool.common import metrics_address
-from hsm_pool.common.member_health import MemberHealth
-from hsm_pool.common.regular_files import read_own_file
-from hsm_pool.common.threads import try_start
+from hsm_pool.common.files.regular_files import read_own_file
+from hsm_pool.common.health.member_health import MemberHealth
+from hsm_pool.common.network import metrics_address
+from hsm_pool.common.process.threads import try_start
 from hsm_pool.console.clients import ADMINISTRATOR, Clients
 from hsm_pool.console.problems import EXPECTED, Problem, problem_of
 from hsm_pool.status import inspection, redundancy

@@ -8,12 +8,13 @@ from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
 from hsm_pool.cli.common.output import is_unreadable
-from hsm_pool.client import calls, certificate_calls, secret_calls
+from hsm_pool.client import calls
+from hsm_pool.client.builders import certificate_calls, secret_calls
 from hsm_pool.client.calls import Call
 from hsm_pool.client.pool import Pool
-from hsm_pool.common import algorithms
-from hsm_pool.common.key_kinds import Curve, KeyType
-from hsm_pool.common.secret_properties import property_values
+from hsm_pool.common.azure.secret_properties import property_values
+from hsm_pool.common.keys import algorithms
+from hsm_pool.common.keys.key_kinds import Curve, KeyType
 from hsm_pool.errors import KeyNotFound
 from hsm_pool.limits import PAGE_SIZE_MAX
 

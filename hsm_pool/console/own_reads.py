@@ -18,7 +18,7 @@ from typing import Any, Final, TypeVar
 from hsm_pool.client.calls import Call
 from hsm_pool.client.connection import Connection
 from hsm_pool.client.pool import Pool
-from hsm_pool.common.audit_record import AuditRecord
+from hsm_pool.common.audit.audit_record import AuditRecord
 from hsm_pool.partition.services.pipeline.operations import OPERATIONS
 
 T = TypeVar("T")

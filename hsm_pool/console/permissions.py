@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from hsm_pool.common.audit_record import AuditRecord
+from hsm_pool.common.audit.audit_record import AuditRecord
 from hsm_pool.partition.core.access.roles import (
     BUILT_IN_ROLES,
     WHOLE_POOL,

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from hsm_pool.cli.common.exit_codes import UNKNOWN, Failure
-from hsm_pool.common import interpreter
+from hsm_pool.common.process import interpreter
 
 _MODULES: Final = {"mhsm": "hsm_pool.cli", "mhsm-fabric": "fabric_controller"}
 _TIMEOUT_SECONDS: Final = 60.0

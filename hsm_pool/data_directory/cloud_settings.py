@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import Final
 
 from hsm_pool import limits
-from hsm_pool.client.data_directory import POOL_FORMAT, DirectoryRefused, pool_settings
 from hsm_pool.common import settings as settings_module
-from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.files.atomic_write import write_atomically
+from hsm_pool.data_directory.pool_files import POOL_FORMAT, DirectoryRefused, pool_settings
 
 FILE: Final = "cloud.json"
 LAST_PURGE_FILE: Final = "last-hsm-purge"

@@ -12,7 +12,7 @@ import uuid
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.files.atomic_write import write_atomically
 
 NAME: Final = "development"
 """The client's name at the issuer, from which its object id is derived."""

@@ -1,4 +1,4 @@
-"""The Managed HSMs and regions in the gateway's routing table. ``hsm_pool.cloud.routes`` has the rest."""
+"""The Managed HSMs and regions in the gateway's routing table. ``cloud.routing.routes`` has the rest."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple
 
-from hsm_pool.common.firewall import Firewall
+from hsm_pool.common.azure.firewall import Firewall
 
 DIRECTORY: Final = "gateway"
 FILE: Final = f"{DIRECTORY}/routes.json"

@@ -9,9 +9,9 @@ from typing import Final
 
 from joserfc.jwk import ECKey
 
-from hsm_pool.client.data_directory import pool_settings
-from hsm_pool.common.atomic_write import write_atomically
-from hsm_pool.common.regular_files import read_own_file
+from hsm_pool.common.files.atomic_write import write_atomically
+from hsm_pool.common.files.regular_files import read_own_file
+from hsm_pool.data_directory.pool_files import pool_settings
 
 KEYS_PATH: Final = "/keys"
 SIGNING_KEY: Final = "signing-key.json"

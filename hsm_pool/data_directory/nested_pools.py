@@ -9,8 +9,8 @@ import os
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.client.data_directory import DirectoryRefused
-from hsm_pool.common.atomic_write import create_directories, remove_durably, write_atomically
+from hsm_pool.common.files.atomic_write import create_directories, remove_durably, write_atomically
+from hsm_pool.data_directory.pool_files import DirectoryRefused
 
 RECORDS: Final = "created"
 

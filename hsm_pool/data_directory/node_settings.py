@@ -15,12 +15,12 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from hsm_pool.client import data_directory
-from hsm_pool.client.data_directory import DirectoryRefused, node_directory
 from hsm_pool.common import settings
-from hsm_pool.common.atomic_write import write_atomically
-from hsm_pool.common.regular_files import open_regular_file, set_file_owner
+from hsm_pool.common.files.atomic_write import write_atomically
+from hsm_pool.common.files.regular_files import open_regular_file, set_file_owner
 from hsm_pool.common.settings import NodeSettings, PartitionSettings
+from hsm_pool.data_directory import pool_files
+from hsm_pool.data_directory.pool_files import DirectoryRefused, node_directory
 
 Content = dict[str, Any]
 AGENT_FILE: Final = "node.json"
@@ -49,7 +49,7 @@ def partition(directory: Path, index: int) -> PartitionSettings:
 
 def partitions(directory: Path) -> list[PartitionSettings]:
     """Return the settings of the partitions on this machine."""
-    indexes = data_directory.local_nodes(data_directory.pool_settings(directory))
+    indexes = pool_files.local_nodes(pool_files.pool_settings(directory))
     return [partition(directory, index) for index in indexes]
 
 
@@ -102,7 +102,7 @@ def _load(file: Path) -> tuple[bytes, Any]:
         return content, settings.parse(FILES[file.name], content, file)
     except (FileNotFoundError, ValueError):
         directory = file.parents[2]
-        copy = data_directory.inventory_entries(directory).get(file.relative_to(directory).as_posix())
+        copy = pool_files.inventory_entries(directory).get(file.relative_to(directory).as_posix())
         if isinstance(copy, str):
             with suppress(ValueError):
                 return copy.encode(), settings.parse(FILES[file.name], copy.encode(), file)

@@ -28,8 +28,8 @@ from pathlib import Path
 from typing import Any
 
 from hsm_pool import __version__
-from hsm_pool.common.atomic_write import write_atomically
-from hsm_pool.common.regular_files import read_own_file
+from hsm_pool.common.files.atomic_write import write_atomically
+from hsm_pool.common.files.regular_files import read_own_file
 from hsm_pool.limits import PARTITIONS
 from security_domain.versions import other_version
 

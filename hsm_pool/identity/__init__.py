@@ -1,1 +1,1 @@
-"""The development token issuer and attestation authority, and the cache of an external issuer's keys."""
+"""Fetches and caches the signing keys of a remote token issuer."""

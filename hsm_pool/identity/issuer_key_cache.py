@@ -17,10 +17,11 @@ from pathlib import Path
 from typing import Any, Final
 
 from hsm_pool import limits
-from hsm_pool.client.data_directory import DirectoryRefused, pool_settings
-from hsm_pool.common import interpreter, timestamps
-from hsm_pool.common.atomic_write import remove_temporary_files, write_atomically
-from hsm_pool.common.regular_files import read_own_file, set_directory_owner
+from hsm_pool.common import timestamps
+from hsm_pool.common.files.atomic_write import remove_temporary_files, write_atomically
+from hsm_pool.common.files.regular_files import read_own_file, set_directory_owner
+from hsm_pool.common.process import interpreter
+from hsm_pool.data_directory.pool_files import DirectoryRefused, pool_settings
 
 POOL_FIELD: Final = "issuer_keys"
 """The field of pool.json that holds a :class:`KeySource`."""

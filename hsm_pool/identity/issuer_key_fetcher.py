@@ -21,7 +21,8 @@ from typing import NoReturn
 import structlog
 
 from hsm_pool import limits
-from hsm_pool.common import issuer_server, logs
+from hsm_pool.common import logs
+from hsm_pool.common.network import issuer_server
 from hsm_pool.identity.issuer_key_cache import KeyCache, KeySource, check_url
 from hsm_pool.partition.tokens.issuer_keys import KeysUnavailable, parse_key_set
 

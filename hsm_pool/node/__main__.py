@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from hsm_pool.common import fast_imports
+from hsm_pool.common.process import fast_imports
 
 # isort: split
 
@@ -11,13 +11,14 @@ import os
 import sys
 from pathlib import Path
 
-from hsm_pool.common import open_files
 from hsm_pool.common import settings as settings_module
+from hsm_pool.common.process import open_files
 from hsm_pool.common.settings import NodeSettings, PartitionSettings
 from hsm_pool.node.etcd import store_member
 from hsm_pool.node.forking import spares
-from hsm_pool.node.supervision import agent, processes
-from hsm_pool.node.supervision.ownership import NodeUsers
+from hsm_pool.node.node_agent import agent
+from hsm_pool.node.process_control import processes
+from hsm_pool.node.process_control.ownership import NodeUsers
 from hsm_pool.partition.sandbox import confinement, hardening, system_calls
 
 fast_imports.finish_imports()

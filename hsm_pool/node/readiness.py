@@ -18,7 +18,7 @@ from typing import Final
 from prometheus_client.parser import text_string_to_metric_families
 
 from hsm_pool.client.connection import NoConnection, load_running
-from hsm_pool.common import metrics_address
+from hsm_pool.common.network import metrics_address
 
 _TIMEOUT_SECONDS: Final = 3.0
 _METRICS_BYTES_MAX: Final = 16 * 1024 * 1024

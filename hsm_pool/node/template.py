@@ -6,7 +6,7 @@ supervisor's, which may contain secrets, only after the forks.
 
 from __future__ import annotations
 
-from hsm_pool.common import fast_imports
+from hsm_pool.common.process import fast_imports
 
 # isort: split
 
@@ -23,7 +23,7 @@ from hsm_pool.node.forking import launch, process_setup, spares
 from hsm_pool.node.forking.loaded_code import LoadedCode
 
 _MODULES: Final = (
-    "hsm_pool.node.supervisor",
+    "hsm_pool.node.supervisor.__main__",
     "hsm_pool.node.__main__",
     "hsm_pool.partition.__main__",
     "hsm_pool.partition.attestation.signing_key",
@@ -35,7 +35,7 @@ _log = logs.ProblemLogger()
 
 
 def _load() -> LoadedCode:
-    from hsm_pool.node.supervision import installation
+    from hsm_pool.node.process_control import installation
     from hsm_pool.partition.firmware.image import installed_roots
     from hsm_pool.partition.firmware.running import running
 
@@ -77,9 +77,9 @@ def main() -> int:
             spare.discard()
         os.execv(request.command[0], list(request.command))  # noqa: S606
 
-    from hsm_pool.node import supervisor
+    from hsm_pool.node.supervisor import __main__ as supervisor
 
-    sys.audit("cpython.run_module", supervisor.__name__)  # as "python -m" does
+    sys.audit("cpython.run_module", supervisor.__package__)  # as "python -m" does
     return supervisor.main(forks)
 
 

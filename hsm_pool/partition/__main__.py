@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from hsm_pool.common import fast_imports
+from hsm_pool.common.process import fast_imports
 
 # isort: split
 
@@ -16,8 +16,9 @@ from pathlib import Path
 
 import structlog
 
-from hsm_pool.common import logs, open_files
+from hsm_pool.common import logs
 from hsm_pool.common import settings as settings_module
+from hsm_pool.common.process import open_files
 from hsm_pool.common.settings import REST_SOCKET, PartitionSettings
 from hsm_pool.partition import start_checks
 from hsm_pool.partition.api.grpc.listening import CannotListen

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import structlog
 
-from hsm_pool.common import process_environment
+from hsm_pool.common.process import process_environment
 from hsm_pool.common.settings import FirmwareSettings, PartitionSettings
 from hsm_pool.errors import FirmwareRefused
 from hsm_pool.partition.firmware import locations

@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 from typing import Final
 
-from hsm_pool.client.retry import retriable
+from hsm_pool.client.transport.retry import retriable
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import MHSMError
 from hsm_pool.pkcs11.constants import ReturnValue

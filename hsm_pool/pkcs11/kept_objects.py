@@ -15,8 +15,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from hsm_pool.common import spare_files
-from hsm_pool.common.atomic_write import create_directories
+from hsm_pool.common.files import spare_files
+from hsm_pool.common.files.atomic_write import create_directories
 from hsm_pool.pkcs11.constants import Attribute, ReturnValue
 from hsm_pool.pkcs11.encoding import Template, Value
 from hsm_pool.pkcs11.objects import TokenObject, with_defaults

@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from hsm_pool import limits
-from hsm_pool.common.key_kinds import Curve, KeyOperation
+from hsm_pool.common.keys.key_kinds import Curve, KeyOperation
 from hsm_pool.pkcs11.constants import Attribute, KeyType, ObjectClass, ReturnValue
 from hsm_pool.pkcs11.encoding import Template
 from hsm_pool.pkcs11.objects import CURVES, FIXED_TAG, ID_TAG, LABEL_TAG, SESSION_TAG, USES

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Final
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from hsm_pool.common.key_kinds import Curve, KeyOperation
-from hsm_pool.common.key_kinds import KeyType as PoolKeyType
+from hsm_pool.common.keys.key_kinds import Curve, KeyOperation
+from hsm_pool.common.keys.key_kinds import KeyType as PoolKeyType
 from hsm_pool.pkcs11.constants import UNAVAILABLE, X_509, Attribute, KeyType, ObjectClass, ReturnValue
 from hsm_pool.pkcs11.encoding import Template, Value
 from hsm_pool.pkcs11.key_tags import PRIVATE_TAGS, PUBLIC_TAGS

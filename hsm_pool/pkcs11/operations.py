@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 from cryptography.hazmat.primitives import hashes
 
 from hsm_pool import limits
-from hsm_pool.common.key_kinds import Curve
+from hsm_pool.common.keys.key_kinds import Curve
 from hsm_pool.pkcs11 import public_operations
 from hsm_pool.pkcs11.block_ciphers import Blocks
 from hsm_pool.pkcs11.constants import Attribute, KeyType, Mechanism, ObjectClass, ReturnValue

@@ -7,7 +7,7 @@ import secrets
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.common.atomic_write import write_new_file
+from hsm_pool.common.files.atomic_write import write_new_file
 from hsm_pool.common.secret import SecretBytes
 
 _RANDOM_BYTES: Final = 10

@@ -27,8 +27,8 @@ from typing import Any, Final
 
 import structlog
 
-from hsm_pool.common import open_files
-from hsm_pool.common.connections import LimitWarning
+from hsm_pool.common.network.connections import LimitWarning
+from hsm_pool.common.process import open_files
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import DisallowedByPolicy, MHSMError, PermissionDenied
 from hsm_pool.pkcs11 import crypto_calls, object_calls, session_calls, slot_calls

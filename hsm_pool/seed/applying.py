@@ -17,20 +17,15 @@ from pathlib import Path
 from typing import Any, Final, Protocol, get_args
 
 from hsm_pool import limits
-from hsm_pool.client import (
-    batch_calls,
-    calls,
-    development_client,
-    principal_names,
-    region_pair,
-    testing_calls,
-)
+from hsm_pool.client import batch_calls, calls, principal_names, region_pair
+from hsm_pool.client.builders import testing_calls
 from hsm_pool.client.calls import Call
 from hsm_pool.client.connection import Connection, load_running
 from hsm_pool.client.pool import Pool
 from hsm_pool.cloud.client import CloudError
 from hsm_pool.cloud.region_controls import Regions
-from hsm_pool.common.request_bounds import ITEMS_MAX
+from hsm_pool.common.network.request_bounds import ITEMS_MAX
+from hsm_pool.data_directory import development_client
 from hsm_pool.errors import DisallowedByPolicy, MHSMError, NotTestingPool
 from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.access.vault_access import FULL_ACCESS, VAULT_ADMINISTRATOR

@@ -17,17 +17,17 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
-from hsm_pool.client import development_client
 from hsm_pool.client.connection import Connection
 from hsm_pool.client.pool import Pool
-from hsm_pool.cloud import azd, deploying
 from hsm_pool.cloud.client import CloudClient, CloudError, Document
-from hsm_pool.cloud.deploying import QUERY, Deployment
-from hsm_pool.cloud.template_files import TemplateFile
-from hsm_pool.common import azure_hosts
-from hsm_pool.common.atomic_write import write_atomically
-from hsm_pool.common.resource_ids import ResourceId
-from hsm_pool.common.secret_properties import PROPERTIES, property_values
+from hsm_pool.cloud.deploy import azd, deploying
+from hsm_pool.cloud.deploy.deploying import QUERY, Deployment
+from hsm_pool.cloud.deploy.template_files import TemplateFile
+from hsm_pool.common.azure import azure_hosts
+from hsm_pool.common.azure.resource_ids import ResourceId
+from hsm_pool.common.azure.secret_properties import PROPERTIES, property_values
+from hsm_pool.common.files.atomic_write import write_atomically
+from hsm_pool.data_directory import development_client
 from hsm_pool.partition.core.access import resource_scopes, roles
 from hsm_pool.seed.model import Action, BaselineNames, Change, InvalidSeed, Secret, Seed, Template
 from hsm_pool.seed.policies import SeededPolicies

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from urllib.parse import urlencode
 
-from hsm_pool.client import development_client
 from hsm_pool.client.connection import Connection
 from hsm_pool.cloud.client import CloudClient
-from hsm_pool.common.azure_hosts import GRAPH
+from hsm_pool.common.azure.azure_hosts import GRAPH
+from hsm_pool.data_directory import development_client
 from hsm_pool.seed.model import Action, Change, InvalidSeed, Issuer
 
 

@@ -14,12 +14,12 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 from hsm_pool.client.connection import Connection
-from hsm_pool.common.key_kinds import Curve, KeyOperation, KeyType
-from hsm_pool.common.secret_properties import SecretProperties
+from hsm_pool.common.azure.secret_properties import SecretProperties
+from hsm_pool.common.keys.key_kinds import Curve, KeyOperation, KeyType
 from security_domain.errors import UnreadableFile
 
 if TYPE_CHECKING:
-    from hsm_pool.cloud.deploying import Deployment
+    from hsm_pool.cloud.deploy.deploying import Deployment
 
 Baseline = Literal["extend", "replace", "keep"]
 Action = Literal["created", "updated", "unchanged"]

@@ -17,11 +17,11 @@ from cryptography.hazmat.primitives.serialization import load_der_private_key
 
 from hsm_pool import limits
 from hsm_pool.client import jwk, key_material, real_clock
-from hsm_pool.common import algorithms
-from hsm_pool.common.key_kinds import Curve, KeyOperation, KeyType
-from hsm_pool.common.request_schema import Field
+from hsm_pool.common.azure.request_schema import Field
+from hsm_pool.common.azure.secret_properties import PROPERTIES, SecretProperties
+from hsm_pool.common.keys import algorithms
+from hsm_pool.common.keys.key_kinds import Curve, KeyOperation, KeyType
 from hsm_pool.common.secret import SecretBytes
-from hsm_pool.common.secret_properties import PROPERTIES, SecretProperties
 from hsm_pool.partition.core.certificates import certificate_policy, certificate_requests
 from hsm_pool.partition.core.certificates.certificate_policy_fields import POLICY
 from hsm_pool.partition.core.model import RotationPolicy

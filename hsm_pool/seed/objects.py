@@ -13,11 +13,12 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.keywrap import aes_key_wrap
 
-from hsm_pool.client import calls, certificate_calls, secret_calls
+from hsm_pool.client import calls
+from hsm_pool.client.builders import certificate_calls, secret_calls
 from hsm_pool.client.calls import Call
 from hsm_pool.client.pool import Pool
-from hsm_pool.common.key_kinds import KeyOperation, KeyType
-from hsm_pool.common.secret_properties import property_values
+from hsm_pool.common.azure.secret_properties import property_values
+from hsm_pool.common.keys.key_kinds import KeyOperation, KeyType
 from hsm_pool.errors import DecryptionFailed, InvalidField, StateError
 from hsm_pool.seed.model import Action, Certificate, Entry, InvalidSeed, Key, Object, Secret
 from mhsm.certificates.v1 import certificates_pb2

@@ -14,13 +14,13 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote
 
-from hsm_pool.client import development_client
 from hsm_pool.client.connection import Connection
-from hsm_pool.client.data_directory import ADMISSION_POLICY, SEED_EXCLUSIONS
 from hsm_pool.cloud.client import CloudClient, CloudError, Document
-from hsm_pool.cloud.deploying import QUERY
-from hsm_pool.common.azure_policy import pool_policy
-from hsm_pool.common.file_locks import try_lock
+from hsm_pool.cloud.deploy.deploying import QUERY
+from hsm_pool.common.azure.azure_policy import pool_policy
+from hsm_pool.common.files.file_locks import try_lock
+from hsm_pool.data_directory import development_client
+from hsm_pool.data_directory.pool_files import ADMISSION_POLICY, SEED_EXCLUSIONS
 from hsm_pool.errors import DisallowedByPolicy, VersionsDiffer
 from hsm_pool.partition.core.access.resource_scopes import DEFAULT_GROUP
 from hsm_pool.seed.model import Action, Change, InvalidSeed, PolicyAssignment, PolicyMember, Seed

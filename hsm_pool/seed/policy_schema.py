@@ -8,9 +8,9 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from hsm_pool import limits
-from hsm_pool.cloud import policy_catalog
-from hsm_pool.common.azure_policy.model import MAX_PARAMETER_INTEGER, Parameter, ParameterError
-from hsm_pool.common.resource_ids import ResourceId, contains
+from hsm_pool.cloud.resource_manager import policy_catalog
+from hsm_pool.common.azure.azure_policy.model import MAX_PARAMETER_INTEGER, Parameter, ParameterError
+from hsm_pool.common.azure.resource_ids import ResourceId, contains
 from hsm_pool.seed.document import Node
 from hsm_pool.seed.model import POLICY_PRESETS, PolicyAssignment, PolicyMember
 

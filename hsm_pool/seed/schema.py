@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from hsm_pool import limits
-from hsm_pool.client import development_client
 from hsm_pool.common.guids import GUID
+from hsm_pool.data_directory import development_client
 from hsm_pool.partition.core.access import conditions, roles
 from hsm_pool.partition.core.access.vault_access import PERMISSIONS, VAULT_ROLES
 from hsm_pool.seed import document, mistakes, object_schema, secret_files

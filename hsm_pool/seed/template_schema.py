@@ -11,8 +11,8 @@ from pathlib import Path, PureWindowsPath
 from typing import Final
 
 from hsm_pool import limits
-from hsm_pool.cloud import azd, deploying, template_files
-from hsm_pool.cloud.template_files import TemplateFile
+from hsm_pool.cloud.deploy import azd, deploying, template_files
+from hsm_pool.cloud.deploy.template_files import TemplateFile
 from hsm_pool.seed import document
 from hsm_pool.seed.document import Node
 from hsm_pool.seed.model import InvalidSeed, Template

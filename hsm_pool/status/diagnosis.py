@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from hsm_pool.common.probes import ConnectionFault
+from hsm_pool.common.network.probes import ConnectionFault
 from hsm_pool.status.checks import content, disks, nodes, partitions, regions
 from hsm_pool.status.findings import Code, Effect, Finding, Manual, Step, steps_of, words
 from hsm_pool.status.observations import Observations

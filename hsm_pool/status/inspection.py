@@ -13,7 +13,7 @@ from hsm_pool.client import region_pair
 from hsm_pool.client.connection import Connection
 from hsm_pool.client.pool import Pool
 from hsm_pool.node.files import damage
-from hsm_pool.node.supervision import process_facts
+from hsm_pool.node.process_control import process_facts
 from hsm_pool.status import ceremonies, diagnosis, firmware, process_failures, redundancy, restores
 from hsm_pool.status.findings import Finding
 from hsm_pool.status.observations import Files, Observations, PausedProcess

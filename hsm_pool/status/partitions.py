@@ -18,7 +18,7 @@ from hsm_pool.client.connection import (
 from hsm_pool.client.errors import NoResponse, PoolUnreachable
 from hsm_pool.client.pool import Pool
 from hsm_pool.client.region_files import condition
-from hsm_pool.common.fault_cause import FaultCause
+from hsm_pool.common.health.fault_cause import FaultCause
 from hsm_pool.errors import MHSMError
 from hsm_pool.status import clock_skew, reachability
 from hsm_pool.status.causes import cause_of
@@ -133,7 +133,7 @@ def _measures(values: Iterable[pool_pb2.HardeningMeasure.ValueType]) -> list[str
 def process_state(process_id: int | None) -> Literal["running", "paused", "down"]:
     if process_id is None or sys.platform != "linux":
         return "down"
-    from hsm_pool.node.supervision import processes  # Linux only
+    from hsm_pool.node.process_control import processes  # Linux only
 
     if processes.state_of(process_id) == "T":
         return "paused"

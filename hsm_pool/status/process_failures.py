@@ -7,7 +7,7 @@ import os
 from pathlib import Path
 
 from hsm_pool.client.connection import Connection
-from hsm_pool.common.regular_files import open_own_file
+from hsm_pool.common.files.regular_files import open_own_file
 from hsm_pool.node.files import damage
 
 FAILURES_SHOWN = 2

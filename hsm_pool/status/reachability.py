@@ -10,11 +10,12 @@ from ipaddress import ip_address, ip_network
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.client import channels, node_settings
 from hsm_pool.client.connection import Connection, PartitionConnection
-from hsm_pool.common import probes
-from hsm_pool.common.inner_channels import DIRECT
-from hsm_pool.common.probes import ConnectionFault
+from hsm_pool.client.transport import channels
+from hsm_pool.common.network import probes
+from hsm_pool.common.network.inner_channels import DIRECT
+from hsm_pool.common.network.probes import ConnectionFault
+from hsm_pool.data_directory import node_settings
 from hsm_pool.node.provisioning.machines import Machines
 
 PROXIED: Final = "it does not respond through the HTTP proxy; to bypass the proxy, set no_proxy"

@@ -11,8 +11,8 @@ from typing import Any, Final, Literal
 from hsm_pool.client import calls
 from hsm_pool.client.connection import Connection
 from hsm_pool.client.pool import Pool
-from hsm_pool.common.member_health import MemberHealth
-from hsm_pool.common.probes import ConnectionFault
+from hsm_pool.common.health.member_health import MemberHealth
+from hsm_pool.common.network.probes import ConnectionFault
 from hsm_pool.errors import MHSMError
 from hsm_pool.status import reachability, waiting_member
 from hsm_pool.status.partitions import process_state

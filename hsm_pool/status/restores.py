@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from hsm_pool.client import backup_calls
+from hsm_pool.client.builders import backup_calls
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError
 from hsm_pool.status.findings import Manual, Step, words

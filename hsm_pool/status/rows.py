@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Literal
 
-from hsm_pool.common.fault_cause import FaultCause
+from hsm_pool.common.health.fault_cause import FaultCause
 
 State = Literal[
     "STARTING",

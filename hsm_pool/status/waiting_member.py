@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from hsm_pool.common import probes
+from hsm_pool.common.network import probes
 
 if TYPE_CHECKING:
     from hsm_pool.client.connection import Connection

@@ -17,9 +17,9 @@ from hsm_pool.client.errors import CallIndefinite, PoolUnreachable
 from hsm_pool.client.pool import Pool
 from hsm_pool.client.region_files import condition
 from hsm_pool.client.region_pair import region_directories
-from hsm_pool.common.audit_record import AuditRecord
-from hsm_pool.common.audited_operations import TRAITS
-from hsm_pool.common.region import LINK_CLIENT
+from hsm_pool.common.audit.audit_record import AuditRecord
+from hsm_pool.common.audit.audited_operations import TRAITS
+from hsm_pool.common.azure.region import LINK_CLIENT
 from hsm_pool.errors import AvailabilityError
 from hsm_pool.limits import AUDIT_PAGE_RECORDS_MAX
 from mhsm.audit.v1 import audit_pb2

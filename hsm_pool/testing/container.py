@@ -23,9 +23,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from hsm_pool.client import real_clock
-from hsm_pool.cloud import network_variables
-from hsm_pool.cloud.java import TRUST_STORE
-from hsm_pool.common import azure_hosts
+from hsm_pool.cloud.programs import network_variables
+from hsm_pool.cloud.programs.java import TRUST_STORE
+from hsm_pool.common.azure import azure_hosts
 from hsm_pool.seed import SeedWarning, template_schema
 
 __all__ = ["MhsmContainer"]

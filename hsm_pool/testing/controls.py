@@ -5,8 +5,8 @@ from __future__ import annotations
 from datetime import UTC, datetime, timedelta
 from typing import Unpack
 
+from hsm_pool.client.builders.testing_calls import FaultFields
 from hsm_pool.client.pool import Pool
-from hsm_pool.client.testing_calls import FaultFields
 
 __all__ = ["Clock", "Faults"]
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import secrets
 
 from hsm_pool.client import real_clock
+from hsm_pool.client.azure.vault_events import Event, EventReader
 from hsm_pool.client.connection import Connection
-from hsm_pool.client.vault_events import Event, EventReader
 
 __all__ = ["Events"]
 

@@ -12,9 +12,9 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final
 
 from hsm_pool.client import region_findings
-from hsm_pool.client.compat_summary import no_response_from, policy_overflow, summary_lines
-from hsm_pool.cloud.settings import hosted_directory
-from hsm_pool.common.compat_rules import VAULT_SETTINGS
+from hsm_pool.client.azure.compat_summary import no_response_from, policy_overflow, summary_lines
+from hsm_pool.common.azure.compat_rules import VAULT_SETTINGS
+from hsm_pool.data_directory.cloud_settings import hosted_directory
 
 if TYPE_CHECKING:
     from hsm_pool.client.connection import Connection
@@ -49,7 +49,7 @@ def of_other_hsms(connection: Connection, since_ms: int) -> list[Finding]:
     """Return the policy findings of the Managed HSMs that Resource Manager created, labeled by HSM."""
     if not hosted_directory(Path(connection.data_directory), "").exists():
         return []
-    from hsm_pool.tools import hosted_findings  # slow to import
+    from hsm_pool.tools.policy import hosted_findings  # slow to import
 
     found, warnings = hosted_findings.read(connection, since_ms)
     return [_labeled(entry, entry.vault) for entry in found] + [{_GAP: warning} for warning in warnings]

@@ -14,11 +14,11 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from hsm_pool.cloud import routes
 from hsm_pool.cloud.isolation.destinations import Destinations
 from hsm_pool.cloud.isolation.relay import Relay
-from hsm_pool.cloud.settings import ALL_ADDRESSES, LOOPBACK
-from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.cloud.routing import routes
+from hsm_pool.common.files.atomic_write import write_atomically
+from hsm_pool.data_directory.cloud_settings import ALL_ADDRESSES, LOOPBACK
 from hsm_pool.testing.managed_hsm import ManagedHSM
 
 

@@ -16,11 +16,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from hsm_pool import limits
-from hsm_pool.client import azure_environment, development_client, tokens
+from hsm_pool.client import tokens
+from hsm_pool.client.azure import azure_environment
 from hsm_pool.client.command_failures import ETCD_UNUSABLE, reason_in
 from hsm_pool.client.connection import Connection, RestConnection, load_connection
 from hsm_pool.client.pool import Pool
-from hsm_pool.common import azure_hosts, interpreter
+from hsm_pool.common.azure import azure_hosts
+from hsm_pool.common.process import interpreter
+from hsm_pool.data_directory import development_client
 from hsm_pool.errors import PurgeProtected, VaultNotFound, VaultReadOnly
 from hsm_pool.seed import default_administrators
 from hsm_pool.testing.vaults import KeyVault

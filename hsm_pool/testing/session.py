@@ -12,12 +12,13 @@ from pathlib import Path
 from typing import Any, Final
 
 from hsm_pool import seed
-from hsm_pool.client import development_client, real_clock
-from hsm_pool.client.proxy_settings import ProxySettings, no_proxy_with_loopback
-from hsm_pool.cloud import network_variables
-from hsm_pool.cloud.environment import OTHER_SIGN_IN
-from hsm_pool.cloud.rejections import report_rejections
+from hsm_pool.client import real_clock
+from hsm_pool.client.azure.proxy_settings import ProxySettings, no_proxy_with_loopback
+from hsm_pool.cloud.programs import network_variables
+from hsm_pool.cloud.programs.environment import OTHER_SIGN_IN
+from hsm_pool.cloud.routing.rejections import report_rejections
 from hsm_pool.common.guids import GUID
+from hsm_pool.data_directory import development_client
 from hsm_pool.errors import MHSMError
 from hsm_pool.seed.policies import follow_reset
 from hsm_pool.testing import access, findings
@@ -32,7 +33,7 @@ from hsm_pool.testing.managed_hsm import (
     azure_credential,
 )
 from hsm_pool.testing.regions import FixtureRegions
-from hsm_pool.tools.temporary_data import cleanup_process, temporary_data_directory
+from hsm_pool.tools.harness.temporary_data import cleanup_process, temporary_data_directory
 
 _DEVELOPER_SETTINGS: Final = ("AZURE_TOKEN_CREDENTIALS", "MHSM_VAULT")
 """Inherited variables that would select the developer's own sign-in or vault."""

@@ -24,7 +24,7 @@ from securesystemslib.signer import CryptoSigner, Signer
 from tuf.api.exceptions import RepositoryError
 from tuf.api.metadata import Metadata, Root, Snapshot, TargetFile, Targets, Timestamp
 
-from hsm_pool.common.atomic_write import publish, write_new_file
+from hsm_pool.common.files.atomic_write import publish, write_new_file
 from hsm_pool.errors import FirmwareRefused
 from hsm_pool.partition.firmware.image import IMAGE_BYTES_MAX
 from hsm_pool.partition.firmware.published_images import Published, images_of, target_path

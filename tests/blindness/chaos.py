@@ -12,7 +12,7 @@ from typing import Any
 
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
-from hsm_pool.tools import development_firmware
+from hsm_pool.tools.development import development_firmware
 from tests.blindness.planted import Ceremonies
 from tests.support.canaries import use
 from tests.support.fabric_access import mhsm_fabric

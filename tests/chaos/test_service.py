@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from hsm_pool.node.supervision.processes import is_running
-from hsm_pool.tools.program_runner import EVENT_START
+from hsm_pool.node.process_control.processes import is_running
+from hsm_pool.tools.harness.program_runner import EVENT_START
 from hsm_pool.tools.sweep.events import DEFAULT_EVENTS
 from tests.support.azure_programs import documented_program
 from tests.support.running_pool import until

@@ -13,7 +13,7 @@ import pytest
 from click.testing import CliRunner
 
 from hsm_pool.cli.tools.chaos_command import chaos
-from hsm_pool.client.data_directory import DirectoryRefused
+from hsm_pool.data_directory.pool_files import DirectoryRefused
 from hsm_pool.errors import PermissionDenied
 from tests.support.running_pool import mhsm
 

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
 
-from hsm_pool.node.supervision.processes import is_running
+from hsm_pool.node.process_control.processes import is_running
 from tests.support.running_pool import ROOT, RunningPool, mhsm, until
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.shared_pool("access", with_full=False)]

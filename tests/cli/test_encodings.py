@@ -16,7 +16,10 @@ from tests.support.running_pool import ROOT
 
 PORTABLE = [
     "security_domain",
-    *(f"hsm_pool/{name}" for name in ("cli", "client", "common", "console", "seed", "testing")),
+    *(
+        f"hsm_pool/{name}"
+        for name in ("cli", "client", "common", "console", "data_directory", "seed", "testing")
+    ),
 ]
 LINUX_ONLY = {"vault_run_command.py"}
 TEXT = "caf\u00e9 \u9375 \U0001f511"

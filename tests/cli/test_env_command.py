@@ -12,8 +12,8 @@ from click.testing import CliRunner, Result
 from dotenv import dotenv_values
 
 from hsm_pool.cli.main import mhsm
-from hsm_pool.cli.pool import env_commands
-from hsm_pool.cli.pool.dotenv_format import dotenv_line
+from hsm_pool.cli.pool.programs import env_commands
+from hsm_pool.cli.pool.programs.dotenv_format import dotenv_line
 from tests.in_process.pool import InProcessPool
 
 

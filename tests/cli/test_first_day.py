@@ -19,7 +19,7 @@ from click.testing import CliRunner
 
 from hsm_pool.cli.pool import status_command
 from hsm_pool.client.connection import load_connection
-from hsm_pool.node.supervision.process_facts import supervisor_process_id
+from hsm_pool.node.process_control.process_facts import supervisor_process_id
 from hsm_pool.status import inspection
 from tests.support.interrupted_command import start_module
 from tests.support.running_pool import mhsm, until

@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives import serialization
 from hsm_pool.cli.keys.release_policy_options import ReleaseOptions, read_release_policy
 from hsm_pool.cli.main import mhsm
 from hsm_pool.client import jwk, key_material
-from hsm_pool.common.key_kinds import KeyOperation
+from hsm_pool.common.keys.key_kinds import KeyOperation
 from security_domain import key_files
 from tests.cli import user_files
 

@@ -11,7 +11,7 @@ from click.testing import CliRunner
 
 from hsm_pool.cli.access.role_commands import _resolve_principal
 from hsm_pool.cli.main import mhsm
-from hsm_pool.client.development_client import object_id
+from hsm_pool.data_directory.development_client import object_id
 
 
 @pytest.mark.parametrize(

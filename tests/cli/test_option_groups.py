@@ -9,7 +9,7 @@ from dataclasses import MISSING, fields, is_dataclass
 import click
 
 from hsm_pool.cli.main import mhsm
-from hsm_pool.common.secret_properties import PROPERTIES
+from hsm_pool.common.azure.secret_properties import PROPERTIES
 
 
 def commands(context: click.Context) -> Iterator[click.Context]:

@@ -24,7 +24,7 @@ from hsm_pool.cli.common.output import report
 from hsm_pool.cli.keys.key_output import show_keys
 from hsm_pool.cli.main import mhsm
 from hsm_pool.cli.pool import pools_command, setup_command, status_command
-from hsm_pool.common.audit_record import AuditRecord
+from hsm_pool.common.audit.audit_record import AuditRecord
 from hsm_pool.node.etcd import etcd_binary
 from hsm_pool.status.inspection import Report
 from hsm_pool.status.observations import Observations

@@ -16,7 +16,7 @@ from hsm_pool.cli.audit import audit_commands
 from hsm_pool.cli.common.terminal import escape
 from hsm_pool.cli.main import main
 from hsm_pool.cli.pool import status_command
-from hsm_pool.common.audit_record import AuditRecord
+from hsm_pool.common.audit.audit_record import AuditRecord
 from hsm_pool.status.rows import PartitionStatus
 from tests.in_process.pool import InProcessPool
 from tests.support.running_pool import ROOT

@@ -11,10 +11,10 @@ import pytest
 from click.testing import CliRunner, Result
 
 from hsm_pool.cli.main import mhsm
-from hsm_pool.cli.pool import run_report
+from hsm_pool.cli.pool.programs import run_report
 from hsm_pool.client.connection import load_connection
-from hsm_pool.common import run_tags
-from hsm_pool.node.supervision.firewall_files import FirewallFiles
+from hsm_pool.common.audit import run_tags
+from hsm_pool.node.cloud.firewall_files import FirewallFiles
 from tests.in_process.pool import InProcessPool
 from tests.support.rest_client import RestClient
 from tests.support.running_pool import TestOfficer

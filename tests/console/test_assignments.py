@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from hsm_pool.console.clients import Clients
-from hsm_pool.node.supervision.firewall_files import FirewallFiles
+from hsm_pool.node.cloud.firewall_files import FirewallFiles
 from tests.console import served
 from tests.console.served import Visitor
 from tests.support.azure_rbac import (

@@ -9,7 +9,7 @@ import subprocess
 
 import pytest
 
-from hsm_pool.cloud import routes
+from hsm_pool.cloud.routing import routes
 from hsm_pool.console.clients import Clients
 from hsm_pool.node.provisioning import ports
 from tests.console import served

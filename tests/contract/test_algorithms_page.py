@@ -10,8 +10,8 @@ import pytest
 
 from hsm_pool.cli.keys.crypto_commands import crypto
 from hsm_pool.cli.keys.key_commands import key
-from hsm_pool.common import algorithms
-from hsm_pool.common.algorithms import ALGORITHMS, Algorithm
+from hsm_pool.common.keys import algorithms
+from hsm_pool.common.keys.algorithms import ALGORITHMS, Algorithm
 from hsm_pool.partition.core.model import Curve, KeyOperation
 from tests.support.running_pool import ROOT
 

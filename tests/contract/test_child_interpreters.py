@@ -7,7 +7,7 @@ from itertools import pairwise
 
 import pytest
 
-from hsm_pool.common import interpreter
+from hsm_pool.common.process import interpreter
 from tests.support.running_pool import ROOT
 
 _PACKAGES = ("hsm_pool", "fabric_controller", "security_domain", "deploy/pytest-mhsm")
@@ -36,10 +36,10 @@ def test_only_one_module_builds_the_command_line_of_an_interpreter():
         f"{path.relative_to(ROOT)}:{line}"
         for package in _PACKAGES
         for path in (ROOT / package).rglob("*.py")
-        if path != ROOT / "hsm_pool/common/interpreter.py"
+        if path != ROOT / "hsm_pool/common/process/interpreter.py"
         for line in launches(path.read_text())
     }
-    assert not found, "use hsm_pool.common.interpreter"
+    assert not found, "use hsm_pool.common.process.interpreter"
 
 
 @pytest.mark.parametrize(

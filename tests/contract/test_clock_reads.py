@@ -7,8 +7,8 @@ import pytest
 from tests.support.running_pool import ROOT
 
 IN_THE_TEST_PROCESS = [
-    *("client/*", "testing/**/*", "seed/*", "tools/reuse/*", "tools/access_report/*"),
-    *("cloud/client", "cloud/deploying", "cloud/region_controls"),
+    *("client/**/*", "data_directory/*", "testing/**/*", "seed/*", "tools/reuse/*", "tools/access_report/*"),
+    *("cloud/client", "cloud/deploy/deploying", "cloud/region_controls"),
     *("tools/chaos/background", "tools/chaos/injector", "tools/chaos/lost_writes", "tools/chaos/under_test"),
     *("tools/chaos/arrivals", "tools/chaos/faults/*"),
 ]

@@ -67,7 +67,7 @@ def test_each_recipe_that_sets_the_proxy_overrides_all_four_variables() -> None:
     ]
     recipes = [
         recipe
-        for file in (*files, ROOT / "hsm_pool/cli/pool/up_report.py")
+        for file in (*files, ROOT / "hsm_pool/cli/pool/up/up_report.py")
         for recipe in file.read_text().split("```")
         if re.search(r"(?i)\bhttps_proxy(=|: )", recipe)
     ]

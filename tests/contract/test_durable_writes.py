@@ -1,4 +1,4 @@
-"""A lasting file is written through common/atomic_write.py, which syncs it (G1)."""
+"""A lasting file is written through common/files/atomic_write.py, which syncs it (G1)."""
 
 from __future__ import annotations
 
@@ -10,15 +10,15 @@ PLAIN_WRITE = re.compile(r'\.write_(text|bytes)\(|open\(.*"[wxa]b?"|shutil\.copy
 SYNC = re.compile(r"\b(fsync|fdatasync|fsync_path|publish|new_directory\.filling)\(")
 NOT_LASTING = {
     "locks and logs": (
-        "cli/pool/pool_start.py",
-        "node/supervision/processes.py",
-        "node/supervisor.py",
+        "cli/pool/up/pool_start.py",
+        "node/process_control/processes.py",
+        "node/supervisor/__main__.py",
         "pkcs11/server.py",
     ),
-    "written again at each start": ("node/supervision/hosted_pools.py",),
+    "written again at each start": ("node/cloud/hosted_pools.py",),
     "of no use once their processes have ended": (
-        "cli/pool/temporary_pool.py",
-        "cloud/isolated_runs.py",
+        "cli/pool/programs/temporary_pool.py",
+        "cloud/routing/isolated_runs.py",
         "cloud/isolation/",
         "partition/services/keys/external/external_key_identity.py",
         "seed/template_schema.py",
@@ -30,7 +30,7 @@ NOT_LASTING = {
         "tools/chaos/own_disk.py",
         "tools/demo/",
         "tools/external_key_manager/server.py",
-        "tools/program_runner.py",
+        "tools/harness/program_runner.py",
         "tools/reuse/",
     ),
 }

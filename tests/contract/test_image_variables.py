@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from hsm_pool.cli.pool.up_command import up
+from hsm_pool.cli.pool.up.up_command import up
 from hsm_pool.testing.plugin.image import ImageLauncher
 
 

@@ -17,8 +17,8 @@ _UNWANTED = {
     "hsm_pool.partition.ceremony.child": {"asyncio", "grpc", "rich", "ssl", "structlog"},
     "fabric_controller.controller": {"cryptography", "rich", "structlog"},
     "hsm_pool.node.__main__": {"cryptography", "structlog"},
-    "hsm_pool.node.supervisor": {"grpc", "structlog"},
-    "hsm_pool.identity.issuer": {"google.protobuf", "grpc", "importlib.abc"},
+    "hsm_pool.node.supervisor.__main__": {"grpc", "structlog"},
+    "hsm_pool.cloud.process.server": {"google.protobuf", "grpc", "importlib.abc"},
     "hsm_pool.cloud.gateway": {"cryptography", "google.protobuf", "grpc", "importlib.abc", "structlog"},
 }
 

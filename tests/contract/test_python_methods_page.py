@@ -10,9 +10,9 @@ import runpy
 import pytest
 
 from hsm_pool.client.aio import AsyncPool
+from hsm_pool.client.builders.testing_calls import FaultFields
 from hsm_pool.client.fields import PoolOptions
 from hsm_pool.client.pool import Pool
-from hsm_pool.client.testing_calls import FaultFields
 from tests.support.running_pool import ROOT
 
 GENERATOR = str(ROOT / "scripts/generate-client")

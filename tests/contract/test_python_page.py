@@ -12,7 +12,7 @@ import pytest
 from hsm_pool import errors, limits
 from hsm_pool.client.calls import ATTEMPT_SECONDS, CALL_SECONDS
 from hsm_pool.client.errors import ClientError
-from hsm_pool.client.retry import retriable
+from hsm_pool.client.transport.retry import retriable
 from tests.support.running_pool import ROOT
 
 PAGE = (ROOT / "docs/reference/python.md").read_text()

@@ -12,13 +12,13 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
-from hsm_pool.client import development_client
-from hsm_pool.client.data_directory import ADMISSION_POLICY
 from hsm_pool.common import settings
+from hsm_pool.data_directory import development_client
+from hsm_pool.data_directory.pool_files import ADMISSION_POLICY
 from hsm_pool.node.provisioning import payment_settings
 from hsm_pool.node.provisioning.layout import NewPool, provision
 from hsm_pool.node.provisioning.machines import Machines, operators_connection, remote_entry
-from hsm_pool.node.supervisor_jobs import connection_file
+from hsm_pool.node.supervisor import connection_file
 from hsm_pool.partition.attestation import admission_policy
 from hsm_pool.partition.core.model import Record, RecordName, checkpoint_name
 from hsm_pool.partition.server import PartitionServer

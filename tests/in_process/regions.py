@@ -6,10 +6,12 @@ from pathlib import Path
 
 import grpc
 
-from hsm_pool.client.data_directory import OWNER_ROOT, PLATFORM_ROOT
 from hsm_pool.cloud.region_link import LinkFailed, RegionLink
-from hsm_pool.common import inner_channels, region, spare_files
+from hsm_pool.common.azure import region
+from hsm_pool.common.files import spare_files
+from hsm_pool.common.network import inner_channels
 from hsm_pool.common.settings import Identity
+from hsm_pool.data_directory.pool_files import OWNER_ROOT, PLATFORM_ROOT
 from mhsm.region.v1.region_pb2 import REGION_PHASE_SERVING
 from tests.in_process.pool import InProcessPool
 from tests.support.running_pool import until

@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterator, Mapping, Sequence
 
-from hsm_pool.common.member_health import MemberHealth
+from hsm_pool.common.health.member_health import MemberHealth
 from hsm_pool.partition.store.etcd_client import (
     Committed,
     Conflict,

@@ -34,10 +34,11 @@ from joserfc.jwk import RSAKey
 
 from benchmarks.bench_pool import BenchmarkPool
 from hsm_pool.cli.pool import strict_options
-from hsm_pool.client import azure_environment, tokens
-from hsm_pool.client.compat_summary import summary_lines
+from hsm_pool.client import tokens
+from hsm_pool.client.azure import azure_environment
+from hsm_pool.client.azure.compat_summary import summary_lines
 from hsm_pool.client.connection import RestConnection
-from hsm_pool.common.compat_rules import RULES
+from hsm_pool.common.azure.compat_rules import RULES
 from hsm_pool.common.settings import PartitionSettings, load
 from hsm_pool.node.provisioning.ports import free_ports
 from hsm_pool.tools.external_key_manager.pool_side import PoolSide

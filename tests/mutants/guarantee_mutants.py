@@ -716,7 +716,7 @@ MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "an admission works twice",
         "G1",
-        "hsm_pool/node/supervision/partition_admission.py",
+        "hsm_pool/node/node_agent/partition_admission.py",
         "if membership is Membership.ADDED:",
         "if True:",
         (
@@ -798,7 +798,7 @@ MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "all processes of a pool run as root",
         "G3",
-        "hsm_pool/node/supervision/users.py",
+        "hsm_pool/node/process_control/users.py",
         "    return users\n\n\ndef recreate",
         '    raise NotSeparated("")\n\n\ndef recreate',
         (
@@ -808,7 +808,7 @@ MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "a partition's files are readable by other users",
         "G3",
-        "hsm_pool/node/supervision/users.py",
+        "hsm_pool/node/process_control/users.py",
         "                chown_tree(path, users.partition)\n",
         "                chown_tree(path, users.partition)\n"
         '                subprocess.run(["chmod", "-R", "go+rX", path], check=True)\n',
@@ -819,7 +819,7 @@ MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "the controller's sandbox exposes the whole file system",
         "G5",
-        "hsm_pool/node/supervision/sandbox.py",
+        "hsm_pool/node/process_control/sandbox.py",
         'return [*options, "--bind", str(data_directory), str(data_directory)]',
         'return [*options, "--bind", "/", "/"]',
         (

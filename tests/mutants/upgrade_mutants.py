@@ -14,7 +14,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ("tests/upgrade/test_stored_pools.py::test_the_current_version_starts_the_pool[9e5f157-attended]",),
         elsewhere=(
             (
-                "hsm_pool/node/supervisor_jobs/connection_file.py",
+                "hsm_pool/node/supervisor/connection_file.py",
                 'pool.settings["attended"]',
                 'pool.settings["needs_quorum"]',
             ),
@@ -24,7 +24,7 @@ MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "a pool's format version is not checked",
         "upgrade",
-        "hsm_pool/client/data_directory.py",
+        "hsm_pool/data_directory/pool_files.py",
         "    if form not in (POOL_FORMAT, MACHINE_FORMAT):\n",
         "    if form is None:\n",
         (

@@ -18,10 +18,10 @@ import pytest
 from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
 
 from hsm_pool.client import backups
-from hsm_pool.client.channels import credentials
 from hsm_pool.client.connection import NoClient
 from hsm_pool.client.locations import open_location
 from hsm_pool.client.payment import PaymentAdmin, PaymentHost
+from hsm_pool.client.transport.channels import credentials
 from hsm_pool.node.provisioning.ports import free_ports
 from hsm_pool.partition.payment import approvals, limits
 from hsm_pool.partition.payment.crypto.ciphers import tdes, xor
@@ -379,6 +379,8 @@ def test_key_blocks_work_in_a_new_pool_after_disaster_recovery(pool, hsm, make_p
 
 
 def test_a_pool_without_the_option_loads_no_payment_code():
-    modules = "hsm_pool.partition.__main__, hsm_pool.node.supervisor, hsm_pool.cli.pool.up_command"
+    modules = (
+        "hsm_pool.partition.__main__, hsm_pool.node.supervisor.__main__, hsm_pool.cli.pool.up.up_command"
+    )
     program = f"import sys, {modules}; print([name for name in sys.modules if 'payment' in name])"
     assert subprocess.run([sys.executable, "-c", program], capture_output=True, check=True).stdout == b"[]\n"

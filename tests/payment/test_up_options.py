@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from hsm_pool.cli.common.exit_codes import Failure
-from hsm_pool.cli.pool.pool_settings import store_payment_options
-from hsm_pool.cli.pool.up_options import PaymentOptions
+from hsm_pool.cli.pool.up.pool_settings import store_payment_options
+from hsm_pool.cli.pool.up.up_options import PaymentOptions
 from hsm_pool.node.provisioning import payment_settings, ports
 from hsm_pool.node.provisioning.layout import NewPool, provision
 

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
-from hsm_pool.node.supervision.processes import with_parent_death_signal
+from hsm_pool.node.process_control.processes import with_parent_death_signal
 from tests.support.running_pool import ROOT
 
 CACHE = ROOT / ".programs" / "container"

@@ -18,8 +18,8 @@ import tempfile
 from contextlib import suppress
 from pathlib import Path
 
-from hsm_pool.common.regular_files import open_regular_file
-from hsm_pool.tools.failed_threads import FailedThreads
+from hsm_pool.common.files.regular_files import open_regular_file
+from hsm_pool.tools.harness.failed_threads import FailedThreads
 
 _RLIMIT_LOCKS = 10
 """Enforced only by Linux 2.4; see getrlimit(2)."""

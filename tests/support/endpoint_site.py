@@ -8,10 +8,10 @@ import uuid
 from dataclasses import replace
 
 from hsm_pool.cloud.messages import ApiError, Response
-from hsm_pool.cloud.principals import Caller
-from hsm_pool.cloud.private_sign_in import PrivateSignIn
+from hsm_pool.cloud.process.server import SIGNING_KEY, load_or_create_key
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
-from hsm_pool.identity.issuer import SIGNING_KEY, load_or_create_key
+from hsm_pool.cloud.sign_in.private_sign_in import PrivateSignIn
+from hsm_pool.cloud.tenant.principals import Caller
 from tests.support.rest_client import RestClient, token_of
 from tests.unit.cloud.resource_manager import Cloud, S
 

@@ -7,8 +7,8 @@ import uuid
 from dataclasses import replace
 
 from hsm_pool.client.region_files import RegionFiles
-from hsm_pool.cloud import routes
 from hsm_pool.cloud.resource_manager import state
+from hsm_pool.cloud.routing import routes
 from tests.support.running_pool import PoolAccess, RunningPool, until
 
 REGION = "uksouth"

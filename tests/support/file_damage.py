@@ -6,11 +6,11 @@ import os
 from pathlib import Path
 from unittest import mock
 
-from hsm_pool.cli.pool import damaged_files
-from hsm_pool.client import development_client, node_settings
+from hsm_pool.cli.pool.up import damaged_files
+from hsm_pool.data_directory import development_client, node_settings
+from hsm_pool.node.cloud import local_cloud
 from hsm_pool.node.files import inventory, repair
 from hsm_pool.node.provisioning import ports
-from hsm_pool.node.supervision import local_cloud
 from hsm_pool.pkcs11 import pins
 
 WAYS = ("empty", "truncated", "missing")

@@ -8,7 +8,7 @@ from datetime import timedelta
 from pathlib import Path
 from unittest.mock import patch
 
-from hsm_pool.common.file_locks import try_lock
+from hsm_pool.common.files.file_locks import try_lock
 from hsm_pool.tools import firmware_repository
 from tests.support.running_pool import ROOT, mhsm, until
 

@@ -31,21 +31,21 @@ _PRELOADED = (
     "hsm_pool.cli.keys.crypto_commands",
     "hsm_pool.cli.keys.key_commands",
     "hsm_pool.cli.main",
-    "hsm_pool.cli.pool.env_commands",
+    "hsm_pool.cli.pool.programs.env_commands",
     "hsm_pool.cli.pool.pool_commands",
-    "hsm_pool.cli.pool.run_command",
-    "hsm_pool.cli.pool.start_readiness",
+    "hsm_pool.cli.pool.programs.run_command",
+    "hsm_pool.cli.pool.up.start_readiness",
     "hsm_pool.cli.pool.status_command",
-    "hsm_pool.cli.pool.up_report",
-    "hsm_pool.cli.pool.up_command",
+    "hsm_pool.cli.pool.up.up_report",
+    "hsm_pool.cli.pool.up.up_command",
     "hsm_pool.cli.security_domain.attest_command",
     "hsm_pool.cli.security_domain.ceremony_commands",
     "hsm_pool.cli.security_domain.security_domain_commands",
     "hsm_pool.cli.vaults.secret_commands",
     "hsm_pool.cli.vaults.vault_commands",
-    "hsm_pool.tools.development_officers",
+    "hsm_pool.tools.development.development_officers",
     "hsm_pool.client.pool",
-    "hsm_pool.identity.issuer",
+    "hsm_pool.cloud.process.server",
     "hsm_pool.node.provisioning.layout",
     "hsm_pool.partition.ceremony.child",
     "rich.status",
@@ -92,14 +92,14 @@ def _main(arguments: list[str], cwd: Path, environment: dict[str, str], stdout: 
 
 
 def start_cloud_process(arguments: Sequence[str]) -> BaseProcess:
-    """Start the equivalent of ``python -m hsm_pool.identity.issuer``."""
+    """Start the equivalent of ``python -m hsm_pool.cloud.process.server``."""
     process = _context.Process(target=_cloud_main, args=(list(arguments), dict(os.environ)), daemon=True)
     process.start()
     return process
 
 
 def _cloud_main(arguments: list[str], environment: dict[str, str]) -> None:
-    from hsm_pool.identity.issuer import main
+    from hsm_pool.cloud.process.server import main
 
     gc.freeze()
     os.environ.clear()

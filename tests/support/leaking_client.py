@@ -16,9 +16,9 @@ from pathlib import Path
 
 import grpc
 
-from hsm_pool.client import channels
 from hsm_pool.client.connection import load_connection
-from hsm_pool.common import open_files
+from hsm_pool.client.transport import channels
+from hsm_pool.common.process import open_files
 from mhsm.crypto.v1 import crypto_pb2, crypto_pb2_grpc
 
 

@@ -16,8 +16,8 @@ from types import SimpleNamespace
 
 from testcontainers.core.config import ConnectionMode
 
+from hsm_pool.node.process_control.processes import with_parent_death_signal
 from hsm_pool.node.provisioning.ports import free_ports
-from hsm_pool.node.supervision.processes import with_parent_death_signal
 
 ADDRESS = "127.0.0.2"
 

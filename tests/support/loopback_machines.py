@@ -19,8 +19,8 @@ from hsm_pool.cli.common.exit_codes import UNREACHABLE
 from hsm_pool.client.connection import load_connection
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import KeyNotFound, KeyNotUsable, MHSMError
+from hsm_pool.node.process_control.process_facts import signal_own
 from hsm_pool.node.provisioning import ports
-from hsm_pool.node.supervision.process_facts import signal_own
 from mhsm.keys.v1 import keys_pb2
 from tests.support import forked_cli
 from tests.support.running_pool import RetryingPool, until

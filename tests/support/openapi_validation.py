@@ -7,7 +7,7 @@ from collections.abc import Callable
 from functools import cache
 from typing import Any, cast
 
-from hsm_pool.common.router import NoSuchMethod, NoSuchPath, Router
+from hsm_pool.common.network.router import NoSuchMethod, NoSuchPath, Router
 from hsm_pool.partition.api.http.messages import HttpRequest
 from hsm_pool.partition.api.rest.server import all_routes, all_vault_routes
 from hsm_pool.partition.services.registry import Services

@@ -1,8 +1,8 @@
 """Builds the assignments that Resource Manager gives to pools."""
 
-from hsm_pool.common.azure_policy.object_rules import OBJECT_DEFINITIONS
-from hsm_pool.common.azure_policy.pool_policy import ScopedRules
-from hsm_pool.common.resource_ids import SUBSCRIPTION_KEY
+from hsm_pool.common.azure.azure_policy.object_rules import OBJECT_DEFINITIONS
+from hsm_pool.common.azure.azure_policy.pool_policy import ScopedRules
+from hsm_pool.common.azure.resource_ids import SUBSCRIPTION_KEY
 
 _BY_PREFIX = {name[:8]: definition for name, definition in OBJECT_DEFINITIONS.items()}
 CONTENT_TYPE = _BY_PREFIX["75262d3e"]

@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from hsm_pool.common.file_locks import try_lock
+from hsm_pool.common.files.file_locks import try_lock
 from tests.selection import group_of, is_last_of_group, pools_by_group
 
 

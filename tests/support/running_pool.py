@@ -26,10 +26,10 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 
 from hsm_pool.cli.common.exit_codes import UNKNOWN, UNREACHABLE
 from hsm_pool.client.calls import Call
-from hsm_pool.client.channels import OPTIONS
 from hsm_pool.client.connection import Connection, NoConnection, load_connection
 from hsm_pool.client.errors import CallIndefinite, PoolUnreachable
 from hsm_pool.client.pool import Pool
+from hsm_pool.client.transport.channels import OPTIONS
 from hsm_pool.errors import CommitUnknown, MHSMError, NotFresh, PartitionStarting, StoreUnavailable
 from mhsm.crypto.v1 import crypto_pb2
 from mhsm.enclave.v1 import enclave_pb2

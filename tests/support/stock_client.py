@@ -14,7 +14,7 @@ from google.protobuf.message_factory import GetMessageClass
 from google.rpc import error_details_pb2
 from grpc_status import rpc_status
 
-from hsm_pool.client.channels import credentials
+from hsm_pool.client.transport.channels import credentials
 from hsm_pool.partition.api.grpc.descriptors import CLIENT_SERVICES
 from tests.support.every_method import BUSY
 from tests.support.running_pool import PoolAccess, until

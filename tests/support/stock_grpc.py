@@ -9,7 +9,7 @@ import grpc
 from google.rpc import error_details_pb2
 from grpc_status import rpc_status
 
-from hsm_pool.client.channels import credentials
+from hsm_pool.client.transport.channels import credentials
 from tests.support.running_pool import PoolAccess
 
 SECONDS = 60.0

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from hsm_pool.client.testing_calls import set_baseline
+from hsm_pool.client.builders.testing_calls import set_baseline
 from tests.support.gateway_client import MANAGEMENT, GatewayClient
 from tests.support.running_pool import RunningPool, until
 

@@ -9,12 +9,12 @@ from dataclasses import replace
 
 from joserfc import jwt
 
-from hsm_pool.cloud.directory import Directory
 from hsm_pool.cloud.messages import Request, Response
-from hsm_pool.cloud.principals import Principals
+from hsm_pool.cloud.process.server import SIGNING_KEY, load_or_create_key
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
 from hsm_pool.cloud.resource_manager.providers.storage_accounts import StorageAccounts
-from hsm_pool.identity.issuer import SIGNING_KEY, load_or_create_key
+from hsm_pool.cloud.tenant.directory import Directory
+from hsm_pool.cloud.tenant.principals import Principals
 from tests.support.rest_client import RestClient, token_of
 from tests.support.retries import report_retry
 from tests.support.running_pool import until

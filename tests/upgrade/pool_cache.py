@@ -17,7 +17,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
-from hsm_pool.common.file_locks import try_lock
+from hsm_pool.common.files.file_locks import try_lock
 from hsm_pool.node.provisioning import port_reservations, ports
 from tests.upgrade.released import ROOT
 from tests.upgrade.stored_pool import StoredPool

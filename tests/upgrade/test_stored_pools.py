@@ -24,12 +24,12 @@ from cryptography.hazmat.primitives.serialization import pkcs12
 from google.protobuf.json_format import MessageToDict
 
 from hsm_pool import __version__
-from hsm_pool.client import ca_bundles
+from hsm_pool.client.azure import ca_bundles
 from hsm_pool.client.connection import load_connection
-from hsm_pool.client.development_client import object_id
 from hsm_pool.client.payment import PaymentHost
 from hsm_pool.client.pool import Pool
 from hsm_pool.client.tokens import development_attestation
+from hsm_pool.data_directory.development_client import object_id
 from hsm_pool.errors import KeyNotUsable, KeyReleaseRefused, PermissionDenied, VaultReadOnly
 from hsm_pool.partition.core.access.roles import CRYPTO_USER
 from hsm_pool.pkcs11.constants import ObjectClass

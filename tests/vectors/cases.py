@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes, PublicKeyTypes
 
-from hsm_pool.common.algorithms import Algorithm
+from hsm_pool.common.keys.algorithms import Algorithm
 
 
 class Outcome(Enum):

@@ -7,8 +7,8 @@ from typing import Protocol
 
 import pytest
 
-from hsm_pool.common.algorithms import Algorithm, Scheme
-from hsm_pool.common.key_kinds import KeyOperation
+from hsm_pool.common.keys.algorithms import Algorithm, Scheme
+from hsm_pool.common.keys.key_kinds import KeyOperation
 from hsm_pool.errors import DecryptionFailed, DigestLength
 from tests.vectors.cases import Case, Outcome
 

@@ -17,7 +17,7 @@ from itertools import islice
 from cryptography.hazmat.primitives import keywrap, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa, utils
 
-from hsm_pool.common.algorithms import OCT_SIZES_BITS, RSA_SIZES_BITS, Algorithm, Scheme, named
+from hsm_pool.common.keys.algorithms import OCT_SIZES_BITS, RSA_SIZES_BITS, Algorithm, Scheme, named
 from hsm_pool.partition.crypto.key_generation import CURVES
 from tests.vectors import reference
 from tests.vectors.cases import Case, Key, Outcome, Source, private_key, public_key, rsa_key, seed_key

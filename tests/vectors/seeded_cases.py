@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, mldsa, mlkem, padding, rsa, utils
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from hsm_pool.common.algorithms import OCT_SIZES_BITS, Algorithm, Scheme
+from hsm_pool.common.keys.algorithms import OCT_SIZES_BITS, Algorithm, Scheme
 from hsm_pool.limits import WRAPPED_KEY_BYTES_MAX
 from hsm_pool.partition.crypto.key_generation import CURVES
 from tests.vectors import reference

@@ -11,8 +11,8 @@ from random import Random
 import pytest
 from cryptography.hazmat.primitives import keywrap, serialization
 
-from hsm_pool.common.algorithms import ALGORITHMS, RSA_SIZES_BITS, Algorithm, Scheme
-from hsm_pool.common.key_kinds import KeyOperation, KeyType
+from hsm_pool.common.keys.algorithms import ALGORITHMS, RSA_SIZES_BITS, Algorithm, Scheme
+from hsm_pool.common.keys.key_kinds import KeyOperation, KeyType
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.crypto import operations

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
 
-from hsm_pool.common.algorithms import ALGORITHMS, Algorithm, Scheme
+from hsm_pool.common.keys.algorithms import ALGORITHMS, Algorithm, Scheme
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.partition.crypto import operations
 from hsm_pool.partition.crypto.loaded_keys import load

@@ -15,8 +15,8 @@ from itertools import product
 import pytest
 
 from hsm_pool.client.pool import Pool
-from hsm_pool.common.algorithms import ALGORITHMS, Scheme
-from hsm_pool.common.key_kinds import KeyOperation, KeyType
+from hsm_pool.common.keys.algorithms import ALGORITHMS, Scheme
+from hsm_pool.common.keys.key_kinds import KeyOperation, KeyType
 from hsm_pool.errors import InvalidField
 from hsm_pool.limits import VERSIONS_PER_KEY_MAX
 from mhsm.crypto.v1 import crypto_pb2

@@ -12,9 +12,9 @@ from hsm_pool.cli.common.lazy import LazyGroup
 from hsm_pool.cli.common.options import directory_options
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.suggestions import quote
-from hsm_pool.client.data_directory import pool_settings
-from hsm_pool.client.development_client import PRINCIPAL_NAME
 from hsm_pool.common import timestamps
+from hsm_pool.data_directory.development_client import PRINCIPAL_NAME
+from hsm_pool.data_directory.pool_files import pool_settings
 from hsm_pool.node.provisioning import client_renewal
 from hsm_pool.node.provisioning.pki import SHORT_VALIDITY, Authority
 

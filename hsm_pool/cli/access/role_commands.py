@@ -14,11 +14,13 @@ from hsm_pool.cli.common.lazy import LazyGroup
 from hsm_pool.cli.common.options import CommonOptions, as_administrator, request_id_option
 from hsm_pool.cli.common.plain_table import align
 from hsm_pool.cli.common.suggestions import quote
-from hsm_pool.client import development_client, principal_names
+from hsm_pool.client import principal_names
 from hsm_pool.client.connection import Connection
 from hsm_pool.client.pool import Pool
-from hsm_pool.common import durations, microsoft_applications
+from hsm_pool.common import durations
+from hsm_pool.common.azure import microsoft_applications
 from hsm_pool.common.guids import GUID
+from hsm_pool.data_directory import development_client
 from hsm_pool.errors import PermissionDenied
 from hsm_pool.partition.core.access import azure_roles, resource_scopes
 from hsm_pool.partition.core.access.host_access import HOST_ROLES, PAYMENT_HOST

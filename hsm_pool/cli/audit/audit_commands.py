@@ -40,13 +40,14 @@ from hsm_pool.cli.common.options import (
 )
 from hsm_pool.cli.common.output import format_count
 from hsm_pool.cli.common.terminal import echo
-from hsm_pool.client import audit_calls, node_settings
+from hsm_pool.client import audit_calls
 from hsm_pool.client.audit_calls import EXPORT_FILE, ROOT_FILE, partition_directory
 from hsm_pool.client.audit_records import ReportDamage, parse_records
-from hsm_pool.client.data_directory import MACHINE_FORMAT
-from hsm_pool.client.outages import Outages
 from hsm_pool.client.pool import Pool
-from hsm_pool.common.audit_record import TOKEN_PREFIX, AuditRecord
+from hsm_pool.client.transport.outages import Outages
+from hsm_pool.common.audit.audit_record import TOKEN_PREFIX, AuditRecord
+from hsm_pool.data_directory import node_settings
+from hsm_pool.data_directory.pool_files import MACHINE_FORMAT
 from hsm_pool.errors import MHSMError
 from hsm_pool.limits import AUDIT_PAGE_RECORDS_MAX, PARTITIONS
 from hsm_pool.partition.audit.checkpoint import Note

@@ -11,7 +11,7 @@ from cryptography import x509
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.input_files import errors_for_file, read_bounded
 from hsm_pool.cli.common.options import EXISTING_FILE
-from hsm_pool.client.data_directory import OWNER_ROOT
+from hsm_pool.data_directory.pool_files import OWNER_ROOT
 from hsm_pool.partition.audit.checkpoint import CheckpointInvalid, Note
 from hsm_pool.partition.audit.files import parse_json
 from security_domain import certificates

@@ -30,7 +30,7 @@ from hsm_pool.cli.common.terminal import echo
 from hsm_pool.client import audit_calls
 from hsm_pool.client.audit_records import damage_message
 from hsm_pool.client.pool import Pool
-from hsm_pool.common.audit_record import AuditRecord
+from hsm_pool.common.audit.audit_record import AuditRecord
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.partition.audit.checkpoint import Checkpoint, CheckpointInvalid, Note, SignerKey
 from hsm_pool.partition.audit.proof import Consistency, Inclusion, Proof

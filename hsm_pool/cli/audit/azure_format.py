@@ -8,12 +8,12 @@ from pathlib import Path
 
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.client.connection import Connection, NoConnection, load_connection
-from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.cloud.client import CloudClient, CloudError
 from hsm_pool.cloud.diagnostics.records import Resource, SeenWrites, to_lines
 from hsm_pool.cloud.documents import Document
-from hsm_pool.common.audit_record import AuditRecord
-from hsm_pool.common.diagnostic_feed import source_of
+from hsm_pool.common.audit.audit_record import AuditRecord
+from hsm_pool.common.azure.diagnostic_feed import source_of
+from hsm_pool.data_directory import cloud_settings
 
 
 def azure_lines(connection: Connection, records: Iterable[AuditRecord]) -> Iterator[str]:

@@ -26,13 +26,14 @@ from hsm_pool.cli.common.prompts import confirmed
 from hsm_pool.cli.common.suggestions import quote, with_pool_options
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.cli.keys.key_output import resource
-from hsm_pool.client import backup_calls, backups
+from hsm_pool.client import backups
+from hsm_pool.client.builders import backup_calls
 from hsm_pool.client.locations import Location, open_location
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError, RestoreState
 from hsm_pool.status import restores
 from hsm_pool.status.findings import as_text
-from hsm_pool.tools.interruption import interruptible
+from hsm_pool.tools.harness.interruption import interruptible
 from mhsm.backup.v1 import backup_pb2
 from mhsm.keys.v1 import keys_pb2
 

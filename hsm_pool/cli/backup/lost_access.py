@@ -15,10 +15,10 @@ from typing import Final, NamedTuple
 from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.client import principal_names
 from hsm_pool.client.connection import Connection
-from hsm_pool.client.development_client import PRINCIPAL_NAME, object_id
 from hsm_pool.client.locations import Location
 from hsm_pool.client.pool import Pool
-from hsm_pool.cloud import settings as cloud_settings
+from hsm_pool.data_directory import cloud_settings
+from hsm_pool.data_directory.development_client import PRINCIPAL_NAME, object_id
 from hsm_pool.errors import InvalidField
 
 NAMES_FILE: Final = "principals.json"

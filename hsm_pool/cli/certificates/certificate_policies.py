@@ -14,7 +14,7 @@ from hsm_pool.cli.common.any_case import AnyCase
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.input_files import errors_for_file, read_value
 from hsm_pool.cli.common.options import EXISTING_FILE, collect, combine
-from hsm_pool.common.request_schema import Fields
+from hsm_pool.common.azure.request_schema import Fields
 from hsm_pool.partition.core.certificates.certificate_policy_fields import (
     AZ_NAMES,
     POLICY,

@@ -15,7 +15,7 @@ from hsm_pool.client.connection import (
     PoolStarting,
 )
 from hsm_pool.client.errors import NoResponse, PoolUnreachable, SignatureInvalid
-from hsm_pool.client.outages import UNAVAILABLE_PARTITION
+from hsm_pool.client.transport.outages import UNAVAILABLE_PARTITION
 from hsm_pool.cloud.client import CloudError, OutcomeUnknown
 from hsm_pool.errors import (
     AlreadyActivated,

@@ -15,7 +15,7 @@ import click
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.output import OUTPUT_IS_TAKEN
 from hsm_pool.cli.common.terminal import write_exact
-from hsm_pool.common.atomic_write import write_new_file
+from hsm_pool.common.files.atomic_write import write_new_file
 
 T = TypeVar("T", str, Path)
 

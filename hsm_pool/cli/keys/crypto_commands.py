@@ -23,8 +23,8 @@ from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.keys.key_output import argument, resource
 from hsm_pool.cli.vaults.vault_objects import using_keys
 from hsm_pool.client.pool import Pool
-from hsm_pool.common import algorithms
-from hsm_pool.common.key_kinds import KeyOperation
+from hsm_pool.common.keys import algorithms
+from hsm_pool.common.keys.key_kinds import KeyOperation
 from hsm_pool.limits import PAYLOAD_BYTES_MAX
 from hsm_pool.partition.crypto.loaded_keys import MLDSAPublicKey
 from mhsm.crypto.v1 import crypto_pb2

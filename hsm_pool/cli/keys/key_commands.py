@@ -44,8 +44,8 @@ from hsm_pool.cli.keys.release_policy_options import (
 )
 from hsm_pool.cli.vaults.vault_objects import using_keys
 from hsm_pool.client import key_material
-from hsm_pool.common.algorithms import AKP_SIZES_BITS, ALGORITHMS, RSA_EXPONENT, RSA_EXPONENTS
-from hsm_pool.common.key_kinds import Curve, KeyOperation, KeyType
+from hsm_pool.common.keys.algorithms import AKP_SIZES_BITS, ALGORITHMS, RSA_EXPONENT, RSA_EXPONENTS
+from hsm_pool.common.keys.key_kinds import Curve, KeyOperation, KeyType
 from hsm_pool.limits import IMPORT_BYTES_MAX, KEY_BACKUP_BYTES_MAX
 
 if TYPE_CHECKING:

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any
 
 from hsm_pool.cli.common.options import CommonOptions
 from hsm_pool.cli.common.output import is_unreadable
-from hsm_pool.common import algorithms
-from hsm_pool.common.key_kinds import Curve, KeyOperation, KeyType
+from hsm_pool.common.keys import algorithms
+from hsm_pool.common.keys.key_kinds import Curve, KeyOperation, KeyType
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message

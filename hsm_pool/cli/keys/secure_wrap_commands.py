@@ -14,8 +14,8 @@ from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.keys.key_output import argument, resource
 from hsm_pool.cli.keys.release_policy_options import attestation_token_option, response_output_option
 from hsm_pool.cli.vaults.vault_objects import using_keys
-from hsm_pool.common import algorithms
-from hsm_pool.common.key_kinds import KeyOperation
+from hsm_pool.common.keys import algorithms
+from hsm_pool.common.keys.key_kinds import KeyOperation
 from hsm_pool.limits import PAYLOAD_BYTES_MAX, TOKEN_BYTES_MAX
 
 _algorithm_option = click.option(

@@ -78,7 +78,7 @@ def propose(proposal: Proposal, options: ProposalOptions, next_steps: str = "mhs
     """Propose a change, and print its approvals. ``next_steps`` is shown if it needs no more of them."""
     keys = []
     if options.own_officers:
-        from hsm_pool.tools import development_officers  # cannot be imported on Windows
+        from hsm_pool.tools.development import development_officers  # cannot be imported on Windows
 
         if approvals.component_algorithm(proposal):
             raise click.UsageError(

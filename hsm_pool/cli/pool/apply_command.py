@@ -15,10 +15,10 @@ from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.plain_table import align
 from hsm_pool.cli.common.runner import failure_of, typed_errors
 from hsm_pool.cli.common.terminal import echo
-from hsm_pool.client import data_directory
 from hsm_pool.client.connection import load_running
+from hsm_pool.data_directory import pool_files
 from hsm_pool.errors import MHSMError
-from hsm_pool.tools.interruption import interruptible
+from hsm_pool.tools.harness.interruption import interruptible
 
 if TYPE_CHECKING:
     from hsm_pool.client.connection import Connection
@@ -99,7 +99,7 @@ def seed_for_start(
     """
     if source is None and azure_policy is None:
         return None
-    if not activate and not data_directory.is_pool(directory):
+    if not activate and not pool_files.is_pool(directory):
         option = "--seed-file" if source else "--azure-policy"
         fail(f"{option} needs an active pool", "add --activate, or run mhsm apply after the activation")
     from hsm_pool.seed import schema
@@ -110,7 +110,7 @@ def seed_for_start(
 
 def remove_leftover_exclusions(connection: Connection) -> None:
     """Undo what an interrupted seed of release 1.1 did to the policy assignments, or print a warning."""
-    if not Path(connection.data_directory, data_directory.SEED_EXCLUSIONS).exists():
+    if not Path(connection.data_directory, pool_files.SEED_EXCLUSIONS).exists():
         return
     from hsm_pool.seed import policies  # slow to import
 

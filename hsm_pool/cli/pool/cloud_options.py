@@ -15,14 +15,13 @@ from hsm_pool import limits
 from hsm_pool.cli.common.exit_codes import UNREACHABLE, fail
 from hsm_pool.cli.common.options import EXISTING_FILE, Decorator, combine
 from hsm_pool.cli.common.terminal import echo
-from hsm_pool.client import development_client
 from hsm_pool.client.connection import Connection, GatewayConnection, NotAClientDirectory, load_running
-from hsm_pool.cloud import routes
-from hsm_pool.cloud import settings as cloud_settings
-from hsm_pool.common import microsoft_applications
+from hsm_pool.cloud.routing import routes
+from hsm_pool.common.azure import microsoft_applications
+from hsm_pool.data_directory import cloud_settings, development_client
 
 if TYPE_CHECKING:
-    from hsm_pool.cloud.environment import Environment
+    from hsm_pool.cloud.programs.environment import Environment
 
 _RETRY_SECONDS = 0.2
 _HOSTED_POLL_SECONDS = 0.1
@@ -30,7 +29,7 @@ _HOSTED_POLL_SECONDS = 0.1
 
 def identity_options() -> Decorator:
     """Return --as, --identity and --credential, which choose a program's principal and sign-in method."""
-    from hsm_pool.cloud import environment  # slow, and mhsm up does not need it
+    from hsm_pool.cloud.programs import environment  # slow, and mhsm up does not need it
 
     credential = click.option(
         "--credential",
@@ -176,7 +175,7 @@ def prepare_environment(
     case, this function retries.
     """
     from hsm_pool.client.tokens import AdministratorDenied, NoIssuer, UnknownIdentity
-    from hsm_pool.cloud import environment
+    from hsm_pool.cloud.programs import environment
 
     deadline = time.monotonic() + limits.GATEWAY_CONNECT_SECONDS
     while True:

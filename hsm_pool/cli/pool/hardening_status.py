@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Any
 
 from hsm_pool.client.connection import Connection
-from hsm_pool.common.regular_files import read_own_file
-from hsm_pool.node.supervision import process_facts
+from hsm_pool.common.files.regular_files import read_own_file
+from hsm_pool.node.process_control import process_facts
 from hsm_pool.status.inspection import controller_silent_seconds
 from hsm_pool.status.rows import PartitionStatus
 

@@ -13,9 +13,9 @@ from hsm_pool.cli.common.options import collect, json_option, output_directory_o
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.common.suggestions import quote
-from hsm_pool.cli.pool.pool_settings import new_pool
-from hsm_pool.cli.pool.up_command import up
-from hsm_pool.cli.pool.up_options import PoolOptions
+from hsm_pool.cli.pool.up.pool_settings import new_pool
+from hsm_pool.cli.pool.up.up_command import up
+from hsm_pool.cli.pool.up.up_options import PoolOptions
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.provisioning.machines import FIRST_PORT, FIRST_PORT_MAX, Machines
 

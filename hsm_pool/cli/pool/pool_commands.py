@@ -14,9 +14,9 @@ from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.common.suggestions import given_data_directory
 from hsm_pool.client.connection import NoConnection, load_running
-from hsm_pool.client.data_directory import DirectoryRefused, local_nodes, pool_settings
+from hsm_pool.data_directory.pool_files import DirectoryRefused, local_nodes, pool_settings
 from hsm_pool.limits import PARTITIONS
-from hsm_pool.node.supervision.process_facts import (
+from hsm_pool.node.process_control.process_facts import (
     local_supervisor,
     shared_process_ids,
     signal_own,

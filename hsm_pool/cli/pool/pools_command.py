@@ -16,8 +16,8 @@ from hsm_pool.cli.common.suggestions import print_next_steps
 from hsm_pool.client import region_files
 from hsm_pool.client.connection import Connection, NoConnection, load_connection
 from hsm_pool.common import timestamps
-from hsm_pool.node.supervision import partition_states
-from hsm_pool.node.supervision.process_facts import supervisor_process_id
+from hsm_pool.node.process_control import partition_states
+from hsm_pool.node.process_control.process_facts import supervisor_process_id
 
 _SUPERVISOR = b"hsm_pool.node.supervisor"
 

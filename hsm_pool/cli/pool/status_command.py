@@ -23,13 +23,15 @@ from hsm_pool.cli.common.exit_codes import LOCKED, UNREACHABLE
 from hsm_pool.cli.common.options import data_directory_option, json_option
 from hsm_pool.cli.common.runner import failure_of
 from hsm_pool.cli.common.terminal import echo, escape
-from hsm_pool.cli.pool import advice, damaged_files, hardening_status, strict_options
-from hsm_pool.client import data_directory
+from hsm_pool.cli.pool import advice, hardening_status, strict_options
+from hsm_pool.cli.pool.up import damaged_files
 from hsm_pool.client.connection import Connection, NoConnection, load_connection, load_running
 from hsm_pool.client.pool import Pool
-from hsm_pool.common import durations, etcd_versions
+from hsm_pool.common import durations
+from hsm_pool.common.health import etcd_versions
+from hsm_pool.data_directory import pool_files
 from hsm_pool.identity import issuer_key_cache
-from hsm_pool.node.supervision import process_facts
+from hsm_pool.node.process_control import process_facts
 from hsm_pool.status import restores
 from hsm_pool.status.inspection import RecentFiles, Report, inspect
 from hsm_pool.status.observations import Observations
@@ -157,7 +159,7 @@ def _document(connection: Connection, report: Report) -> dict[str, Any]:
     }
     return {
         "pool_id": connection.pool_id,
-        "version": data_directory.last_version(Path(connection.data_directory)),
+        "version": pool_files.last_version(Path(connection.data_directory)),
         "attended": connection.attended,
         "strict_rules": _strict_rules(rows),
         "testing": any(row.testing for row in rows),
@@ -228,7 +230,7 @@ def store_lines(rows: Sequence[PartitionStatus]) -> Iterator[str]:
 
 
 def version_lines(directory: Path) -> Iterator[str]:
-    if version := data_directory.last_version(directory):
+    if version := pool_files.last_version(directory):
         this = "" if version == __version__ else f" (this command is mhsm {__version__})"
         yield f"version: mhsm {version}{this}"
 

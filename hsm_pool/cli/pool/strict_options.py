@@ -7,7 +7,7 @@ from collections.abc import Collection, Sequence
 import click
 
 from hsm_pool.cli.common.options import combine
-from hsm_pool.common.compat_rules import RULES
+from hsm_pool.common.azure.compat_rules import RULES
 
 options = combine(
     click.option(

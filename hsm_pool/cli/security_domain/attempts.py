@@ -25,7 +25,7 @@ from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.security_domain import evidence_files
 from hsm_pool.cli.security_domain.ceremony_progress import DOMAIN_FILE, untested_officers
 from hsm_pool.cli.security_domain.evidence_files import Anchors
-from hsm_pool.client import ceremony_options
+from hsm_pool.client.builders import ceremony_options
 from hsm_pool.client.connection import load_connection
 from hsm_pool.common import durations
 from hsm_pool.errors import EvidenceRefused, InvalidField

@@ -22,7 +22,7 @@ from hsm_pool.cli.common.options import (
 from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.cli.security_domain.evidence_files import AnchorOptions, Anchors, anchor_options, decode, encode
-from hsm_pool.client.outages import Outages
+from hsm_pool.client.transport.outages import Outages
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.partition.attestation.claims import Claims
 from hsm_pool.partition.attestation.evidence import client_report_data

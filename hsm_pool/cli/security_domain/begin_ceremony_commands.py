@@ -42,7 +42,7 @@ from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.status.ceremonies import purpose
-from hsm_pool.tools.interruption import interruptible
+from hsm_pool.tools.harness.interruption import interruptible
 from mhsm.security_domain.v1 import security_domain_pb2
 from security_domain import container, officers
 from security_domain.azure import document as azure_document

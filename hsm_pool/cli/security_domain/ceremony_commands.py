@@ -31,7 +31,7 @@ from hsm_pool.cli.security_domain.officer_keys import (
 from hsm_pool.client import audit_calls
 from hsm_pool.client.connection import Connection, NoConnection, load_connection
 from hsm_pool.client.pool import Pool
-from hsm_pool.common.atomic_write import fsync_path
+from hsm_pool.common.files.atomic_write import fsync_path
 from hsm_pool.status.ceremonies import active_ceremonies
 from hsm_pool.tools.ceremony_runner import transcript, verification
 from hsm_pool.tools.ceremony_runner.display import show_parameters, show_plan, show_step

@@ -18,8 +18,8 @@ from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.input_files import errors_for_file, read_bounded
 from hsm_pool.cli.common.options import EXISTING_FILE, collect, combine
 from hsm_pool.cli.common.terminal import echo
-from hsm_pool.client import data_directory
 from hsm_pool.client.connection import NoConnection, load_connection
+from hsm_pool.data_directory import pool_files
 from hsm_pool.errors import EvidenceRefused
 from hsm_pool.partition.attestation import admission_policy as admission
 from hsm_pool.partition.attestation.claims import Claims
@@ -127,7 +127,7 @@ class Anchors:
             floor = security_version_floor(directory)
             if policy is None:
                 policy, images = (
-                    directory / data_directory.ADMISSION_POLICY,
+                    directory / pool_files.ADMISSION_POLICY,
                     _known_measurements(directory, floor),
                 )
         versions = _published_versions(trust.firmware_repository) if trust.firmware_repository else {}
@@ -142,8 +142,8 @@ def load_roots(data_dir: Path, trust: AnchorOptions) -> TrustAnchors:
     """Load the root certificates, by default from the data directory. Exit on failure."""
     directory = _directory(data_dir)
     files = (
-        trust.platform_root or directory / data_directory.PLATFORM_ROOT,
-        trust.owner_root or directory / data_directory.OWNER_ROOT,
+        trust.platform_root or directory / pool_files.PLATFORM_ROOT,
+        trust.owner_root or directory / pool_files.OWNER_ROOT,
     )
     for file in files:
         if not file.is_file():
@@ -161,7 +161,7 @@ def root_words(data_dir: Path) -> dict[str, str]:
     directory = _directory(data_dir)
     try:
         return _root_words(
-            TrustAnchors.load(directory / data_directory.PLATFORM_ROOT, directory / data_directory.OWNER_ROOT)
+            TrustAnchors.load(directory / pool_files.PLATFORM_ROOT, directory / pool_files.OWNER_ROOT)
         )
     except (OSError, ValueError):
         return {}
@@ -189,8 +189,8 @@ def _root_words(roots: TrustAnchors) -> dict[str, str]:
 
 def _pool_id(directory: Path) -> str:
     try:
-        return str(data_directory.pool_settings(directory)["pool_id"])
-    except (OSError, ValueError, KeyError, data_directory.DirectoryRefused):
+        return str(pool_files.pool_settings(directory)["pool_id"])
+    except (OSError, ValueError, KeyError, pool_files.DirectoryRefused):
         return ""
 
 

@@ -12,7 +12,7 @@ from hsm_pool.cli.common.lazy import LazyGroup
 from hsm_pool.cli.common.options import json_option, output_directory_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.security_domain.ceremony_progress import download_command
-from hsm_pool.common.atomic_write import create_directories
+from hsm_pool.common.files.atomic_write import create_directories
 from security_domain import officers
 
 _IGNORED_BY_GIT = b"# Private keys are here.\n*\n"

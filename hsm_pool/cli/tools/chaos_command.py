@@ -22,9 +22,10 @@ from hsm_pool.cli.common.exit_codes import FAILED, INTERRUPTED, NO_VERDICT, UNKN
 from hsm_pool.cli.common.options import EXISTING_FILE, json_option
 from hsm_pool.cli.common.runner import failure_of, typed_errors
 from hsm_pool.cli.common.terminal import echo
-from hsm_pool.cli.pool import cloud_options, prerequisites
-from hsm_pool.client.data_directory import DirectoryRefused
-from hsm_pool.common import interpreter
+from hsm_pool.cli.pool import cloud_options
+from hsm_pool.cli.pool.up import prerequisites
+from hsm_pool.common.process import interpreter
+from hsm_pool.data_directory.pool_files import DirectoryRefused
 
 if TYPE_CHECKING:
     from hsm_pool.tools.chaos.plan import Plan
@@ -412,7 +413,7 @@ def _progress_log(began: float, *, as_json: bool) -> Callable[[str], None]:
 @contextmanager
 def _running(plan: Plan, data_dir: Path | None, directory: Path, replay: str) -> Iterator[None]:
     """Turn an interruption or a failed start into an error, and remove ``directory`` if it stays empty."""
-    from hsm_pool.tools.interruption import interruptible
+    from hsm_pool.tools.harness.interruption import interruptible
 
     try:
         with interruptible():

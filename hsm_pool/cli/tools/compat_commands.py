@@ -11,10 +11,10 @@ import click
 from hsm_pool.cli.common.exit_codes import FAILED, UNREACHABLE, fail
 from hsm_pool.cli.common.lazy import LazyGroup
 from hsm_pool.cli.common.options import CommonOptions, as_administrator
-from hsm_pool.client.compat_summary import no_response_from, summary_lines
+from hsm_pool.client.azure.compat_summary import no_response_from, summary_lines
 from hsm_pool.client.region_files import condition
-from hsm_pool.cloud.settings import hosted_directory
 from hsm_pool.common import timestamps
+from hsm_pool.data_directory.cloud_settings import hosted_directory
 
 if TYPE_CHECKING:
     from mhsm.compat.v1 import compat_pb2

@@ -8,8 +8,8 @@ from typing import NoReturn
 
 import click
 
-from hsm_pool.cli.pool import prerequisites
-from hsm_pool.common import interpreter
+from hsm_pool.cli.pool.up import prerequisites
+from hsm_pool.common.process import interpreter
 from hsm_pool.limits import KEYS_MAX
 
 _json = click.option(

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import click
 
-from hsm_pool.common import interpreter
+from hsm_pool.common.process import interpreter
 
 
 @click.command(context_settings={"ignore_unknown_options": True}, add_help_option=False)
@@ -28,7 +28,7 @@ def _renew_repository(arguments: tuple[str, ...]) -> None:
     """The supervisor does this too, but not at once after the machine has been suspended."""
     from hsm_pool.cli.common.options import data_directory_option  # the other commands need none of these
     from hsm_pool.cli.common.terminal import echo
-    from hsm_pool.node.supervision.firmware_renewal import renew_if_due
+    from hsm_pool.node.supervisor.firmware_renewal import renew_if_due
 
     @click.command(
         context_settings={"ignore_unknown_options": True, "allow_extra_args": True}, add_help_option=False

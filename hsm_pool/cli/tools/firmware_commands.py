@@ -27,10 +27,10 @@ from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.common.suggestions import given_data_directory, quote
 from hsm_pool.cli.common.terminal import echo
-from hsm_pool.client import data_directory
 from hsm_pool.common import timestamps
-from hsm_pool.common.file_locks import try_lock
-from hsm_pool.common.moved_directory import is_same_file
+from hsm_pool.common.files.file_locks import try_lock
+from hsm_pool.common.files.moved_directory import is_same_file
+from hsm_pool.data_directory import pool_files
 from hsm_pool.partition.firmware import image
 from hsm_pool.partition.firmware.image import (
     IMAGE_BYTES_MAX,
@@ -101,7 +101,7 @@ def release(
     If the pool was activated by mhsm up --activate and has no repository, the first release creates one. Its
     signing keys are stored beside the development officers' keys, and the pool keeps running.
     """
-    from hsm_pool.tools import development_firmware
+    from hsm_pool.tools.development import development_firmware
     from hsm_pool.tools.firmware_repository import Repository
 
     roots = _roots(sources)
@@ -136,18 +136,15 @@ def _exclusive(path: Path) -> Iterator[None]:
 
 def _pools_repository(data_dir: Path) -> Path:
     from hsm_pool.node.provisioning.pool_firmware import repository_of
-    from hsm_pool.tools import development_firmware
+    from hsm_pool.tools.development import development_firmware
 
     option = given_data_directory()
-    if not data_directory.is_pool(data_dir) or not (data_dir / "nodes").is_dir():
+    if not pool_files.is_pool(data_dir) or not (data_dir / "nodes").is_dir():
         raise click.UsageError(f"{data_dir} has no nodes of a pool: pass --repository or --data-dir")
     repository = repository_of(data_dir)
     if repository is None and development_firmware.is_available(development_firmware.primary_of(data_dir)):
         fail("the pool has no firmware repository yet", f"mhsm firmware release{option}")
-    if (
-        repository is None
-        and data_directory.pool_settings(data_dir)["format"] == data_directory.MACHINE_FORMAT
-    ):
+    if repository is None and pool_files.pool_settings(data_dir)["format"] == pool_files.MACHINE_FORMAT:
         fail("this machine has no firmware repository; all three need the same one", "mhsm help machines")
     if repository is None:
         fail(
@@ -163,7 +160,7 @@ def _pools_repository(data_dir: Path) -> Path:
 
 def _development_keys(repository: Path, data_dir: Path) -> Path:
     from hsm_pool.node.provisioning.pool_firmware import DEVELOPMENT_REPOSITORY
-    from hsm_pool.tools import development_firmware
+    from hsm_pool.tools.development import development_firmware
 
     if not is_same_file(repository, data_dir / DEVELOPMENT_REPOSITORY):
         raise click.UsageError(f"--keys must name the directory with the signing keys of {repository}")

@@ -19,7 +19,7 @@ from hsm_pool.cli.common.options import data_directory_option, directory_options
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.client.connection import Connection, NoClient, load_running
-from hsm_pool.common import interpreter
+from hsm_pool.common.process import interpreter
 
 _MODULE: Final = "pkcs11/p11-kit-client.so"
 _LIBRARY_DIRECTORIES: Final = ("/usr/lib/*", "/usr/lib64", "/usr/lib", "/usr/local/lib", "/opt/homebrew/lib")

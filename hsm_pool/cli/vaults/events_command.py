@@ -14,8 +14,8 @@ from hsm_pool.cli.common.options import EXISTING_FILE, data_directory_option, js
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.common.terminal import echo
+from hsm_pool.client.azure.vault_events import Event, EventReader, EventsUnavailable
 from hsm_pool.client.connection import load_connection
-from hsm_pool.client.vault_events import Event, EventReader, EventsUnavailable
 from hsm_pool.limits import TOKEN_BYTES_MAX
 
 _WATCHER: Final = "mhsm-events"

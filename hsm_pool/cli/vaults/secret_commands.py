@@ -27,7 +27,7 @@ from hsm_pool.cli.vaults.vault_objects import (
     version_of,
     version_option,
 )
-from hsm_pool.common.secret_properties import PROPERTIES, property_values
+from hsm_pool.common.azure.secret_properties import PROPERTIES, property_values
 from hsm_pool.limits import SECRET_BYTES_MAX
 
 if TYPE_CHECKING:

@@ -19,7 +19,7 @@ from hsm_pool.client.pool import Pool
 from hsm_pool.errors import KeySoftDeleted, ManagedByCertificate, MHSMError, PermissionDenied
 from hsm_pool.seed import mistakes, secret_files
 from hsm_pool.seed.secret_files import Entry
-from hsm_pool.tools.interruption import interruptible
+from hsm_pool.tools.harness.interruption import interruptible
 from security_domain.errors import UnreadableFile
 
 

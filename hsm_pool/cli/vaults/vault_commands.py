@@ -12,7 +12,7 @@ from hsm_pool.cli.common.prompts import confirm_by_name
 from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.vaults.vault_objects import document
 from hsm_pool.client.connection import load_connection
-from hsm_pool.common import azure_hosts
+from hsm_pool.common.azure import azure_hosts
 from hsm_pool.limits import RECOVERABLE_DAYS_MAX, RECOVERABLE_DAYS_MIN
 
 if TYPE_CHECKING:
@@ -265,7 +265,7 @@ def purge(name: str, yes: bool, request_id: str, common: CommonOptions) -> None:
 
 
 def _document(vault: vaults_pb2.Vault, common: CommonOptions) -> dict[str, Any]:
-    from hsm_pool.cloud.vault_urls import url_for_programs
+    from hsm_pool.cloud.programs.vault_urls import url_for_programs
 
     return {
         **document(vault),

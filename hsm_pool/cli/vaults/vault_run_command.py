@@ -20,7 +20,7 @@ import click
 
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.options import CommonOptions, as_administrator
-from hsm_pool.client.azure_environment import VAULT_DOMAIN
+from hsm_pool.client.azure.azure_environment import VAULT_DOMAIN
 
 _HOSTS: Final = Path("/etc/hosts")
 _MOUNT: Final = 'mount --bind "$1" /etc/hosts && shift && exec "$@"'

@@ -9,10 +9,10 @@ from typing import Final
 
 import certifi
 
-from hsm_pool.client import proxy_settings
-from hsm_pool.client.ca_bundles import Bundles
+from hsm_pool.client.azure import proxy_settings
+from hsm_pool.client.azure.ca_bundles import Bundles
 from hsm_pool.client.connection import Connection, RestConnection
-from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.files.atomic_write import write_atomically
 
 AZ_DIRECTORY: Final = "azure"
 """Subdirectory of the data directory that holds az's configuration and tokens for this pool."""

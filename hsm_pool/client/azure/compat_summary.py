@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final, Protocol
 
 from hsm_pool import limits
-from hsm_pool.common.compat_rules import AZURE_POLICY, service_of
+from hsm_pool.common.azure.compat_rules import AZURE_POLICY, service_of
 
 POLICY_GAP: Final = "Azure Policy findings may be missing"
 

@@ -14,10 +14,11 @@ from urllib.parse import quote, urlencode
 from hsm_pool import limits
 from hsm_pool.client import real_clock, tokens
 from hsm_pool.client.connection import Connection
-from hsm_pool.common import event_feed, issuer_server
+from hsm_pool.common.azure import event_feed
+from hsm_pool.common.network import issuer_server
 
 Event = dict[str, Any]
-"""An event as ``hsm_pool.common.event_feed`` describes it."""
+"""An event as ``hsm_pool.common.azure.event_feed`` describes it."""
 
 _REQUEST_SECONDS: Final = 10.0
 _RETRY_SECONDS: Final = 0.25

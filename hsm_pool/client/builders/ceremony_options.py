@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from hsm_pool import limits
-from hsm_pool.client.testing_calls import Duration, milliseconds
+from hsm_pool.client.builders.testing_calls import Duration, milliseconds
 from hsm_pool.common import durations
 from hsm_pool.errors import InvalidField
 from mhsm.security_domain.v1 import security_domain_pb2

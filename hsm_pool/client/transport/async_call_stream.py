@@ -1,6 +1,6 @@
 """Lets the asyncio client send many calls to one partition over a single gRPC stream.
 
-See :mod:`hsm_pool.client.streamed_calls` for how the stream is used.
+See :mod:`hsm_pool.client.transport.streamed_calls` for how the stream is used.
 """
 
 from __future__ import annotations
@@ -13,11 +13,12 @@ from typing import Any
 
 import grpc
 
-from hsm_pool.client import real_clock, streamed_calls
+from hsm_pool.client import real_clock
 from hsm_pool.client.calls import Call
 from hsm_pool.client.errors import NoResponse, from_rpc
-from hsm_pool.client.streamed_calls import OpeningPolicy, PendingCall, StreamState
-from hsm_pool.client.token_cache import Metadata
+from hsm_pool.client.transport import streamed_calls
+from hsm_pool.client.transport.streamed_calls import OpeningPolicy, PendingCall, StreamState
+from hsm_pool.client.transport.token_cache import Metadata
 from mhsm.crypto.v1 import crypto_pb2
 
 

@@ -31,7 +31,7 @@ from typing import Any, Final
 
 from hsm_pool import limits
 from hsm_pool.client.calls import Call
-from hsm_pool.client.hedging import LatencyEstimate
+from hsm_pool.client.transport.hedging import LatencyEstimate
 from hsm_pool.errors import Overloaded
 from mhsm.keys.v1 import keys_pb2
 

@@ -1,6 +1,6 @@
 """Lets the synchronous client send many small calls to a partition over one gRPC stream.
 
-:mod:`hsm_pool.client.streamed_calls` explains which calls use a stream, and why.
+:mod:`hsm_pool.client.transport.streamed_calls` explains which calls use a stream, and why.
 """
 
 from __future__ import annotations
@@ -15,11 +15,12 @@ from typing import Any
 
 import grpc
 
-from hsm_pool.client import real_clock, streamed_calls
+from hsm_pool.client import real_clock
 from hsm_pool.client.calls import Call
 from hsm_pool.client.errors import PoolClosed, from_rpc
-from hsm_pool.client.streamed_calls import OpeningPolicy, PendingCall, StreamState
-from hsm_pool.client.token_cache import Metadata
+from hsm_pool.client.transport import streamed_calls
+from hsm_pool.client.transport.streamed_calls import OpeningPolicy, PendingCall, StreamState
+from hsm_pool.client.transport.token_cache import Metadata
 from mhsm.crypto.v1 import crypto_pb2
 
 _Start = Callable[[Iterator[crypto_pb2.StreamCallsRequest]], Any]

@@ -16,8 +16,8 @@ from hsm_pool import limits
 from hsm_pool.client import real_clock
 from hsm_pool.client.connection import ClientIdentity, Connection, NoClient, NotAClientDirectory
 from hsm_pool.client.errors import PoolUnreachable
-from hsm_pool.common import keepalive
-from hsm_pool.common.inner_channels import DIRECT
+from hsm_pool.common.network import keepalive
+from hsm_pool.common.network.inner_channels import DIRECT
 
 T = TypeVar("T")
 

@@ -2,7 +2,7 @@
 
 It does no I/O, so that the synchronous and asyncio clients can share it.
 
-If a partition takes longer than usual to respond (:mod:`hsm_pool.client.hedging`), it may be paused or
+If a partition takes longer than usual to respond (:mod:`.hedging`), it may be paused or
 unreachable, so the call tries another partition. A read-only call is cancelled and sent to the next
 partition. A mutation is sent to a second partition *in parallel*, with the same request_id. An attempt that
 has not returned yet may still take effect. A mutation is therefore reported as definitely failed only when
@@ -16,11 +16,11 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from hsm_pool.client.call_queue import CallQueues, ticket_for
 from hsm_pool.client.calls import ATTEMPT_SECONDS, Call
 from hsm_pool.client.errors import CallIndefinite, PoolClosed
-from hsm_pool.client.hedging import INITIAL_DELAY_SECONDS, HedgingPolicy
-from hsm_pool.client.retry import (
+from hsm_pool.client.transport.call_queue import CallQueues, ticket_for
+from hsm_pool.client.transport.hedging import INITIAL_DELAY_SECONDS, HedgingPolicy
+from hsm_pool.client.transport.retry import (
     Attempts,
     RetryCounts,
     Rotation,

@@ -22,7 +22,7 @@ from typing import Any, Final
 from hsm_pool import limits
 from hsm_pool.client.calls import Call
 from hsm_pool.client.errors import NoResponse, for_read, from_status
-from hsm_pool.client.token_cache import Metadata
+from hsm_pool.client.transport.token_cache import Metadata
 from hsm_pool.errors import MHSMError
 from mhsm.crypto.v1 import crypto_pb2
 

@@ -17,11 +17,11 @@ from urllib.parse import parse_qsl
 from hsm_pool.cloud.blobs import lookup, operations, probes
 from hsm_pool.cloud.documents import Document
 from hsm_pool.cloud.messages import ApiError, Request
-from hsm_pool.cloud.principals import Caller, Principals
 from hsm_pool.cloud.resource_manager.compat import Compatibility
-from hsm_pool.cloud.settings import BLOB_DOMAIN
-from hsm_pool.common import action_patterns, azure_hosts, compat_rules
-from hsm_pool.common.resource_ids import contains
+from hsm_pool.cloud.tenant.principals import Caller, Principals
+from hsm_pool.common.azure import action_patterns, azure_hosts, compat_rules
+from hsm_pool.common.azure.resource_ids import contains
+from hsm_pool.data_directory.cloud_settings import BLOB_DOMAIN
 
 AUDIENCE: Final = "https://storage.azure.com"
 _SIGNED_HEADERS: Final = (

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from hsm_pool.cloud.messages import ApiError
-from hsm_pool.common.atomic_write import create_directories, remove_durably, write_atomically
+from hsm_pool.common.files.atomic_write import create_directories, remove_durably, write_atomically
 
 _BLOB_INDEX: Final = "__azurite_db_blob__.json"
 _EXTENT_INDEX: Final = "__azurite_db_blob_extent__.json"

@@ -14,7 +14,7 @@ from xml.etree import ElementTree as ET
 from hsm_pool.cloud.blobs.endpoints import BlobEndpoints
 from hsm_pool.cloud.messages import ApiError, Request, Response
 from hsm_pool.cloud.resource_manager.providers.storage_accounts import StorageAccounts
-from hsm_pool.common.resource_ids import ResourceId
+from hsm_pool.common.azure.resource_ids import ResourceId
 
 _RETAINED_BLOBS_MAX: Final = 48
 """For each resource. An hour adds about 1,800 blocks at most to the index, which every write saves."""

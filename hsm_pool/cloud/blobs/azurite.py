@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from hsm_pool import limits
 from hsm_pool.cloud.messages import ApiError
-from hsm_pool.common.atomic_write import create_directories, publish
+from hsm_pool.common.files.atomic_write import create_directories, publish
 
 VERSION: Final = "3.37.0"
 _PROGRAM: Final = "node_modules/azurite/dist/src/blob/main.js"

@@ -23,22 +23,22 @@ from typing import Final
 from urllib.parse import urlencode
 
 from hsm_pool import limits
-from hsm_pool.cloud import isolated_runs, routes
 from hsm_pool.cloud.blobs import lookup, sas
 from hsm_pool.cloud.blobs.access import AUDIENCE
 from hsm_pool.cloud.documents import DocumentStore
 from hsm_pool.cloud.messages import ApiError, Request, Response
-from hsm_pool.cloud.principals import AccessToken, Principals
 from hsm_pool.cloud.resource_manager.compat import Compatibility
 from hsm_pool.cloud.resource_manager.providers.storage_accounts import TYPE, Account, StorageAccounts
 from hsm_pool.cloud.resource_manager.state import Store
-from hsm_pool.cloud.settings import BLOB_DOMAIN, LOOPBACK
-from hsm_pool.common import azure_hosts, compat_rules
-from hsm_pool.common.arm_json import folded
-from hsm_pool.common.atomic_write import write_atomically
-from hsm_pool.common.isolated_addresses import is_isolated
+from hsm_pool.cloud.routing import isolated_runs, routes
+from hsm_pool.cloud.tenant.principals import AccessToken, Principals
+from hsm_pool.common.azure import azure_hosts, compat_rules
+from hsm_pool.common.azure.arm_json import folded
+from hsm_pool.common.azure.isolated_addresses import is_isolated
+from hsm_pool.common.azure.resource_ids import SUBSCRIPTION_KEY
+from hsm_pool.common.files.atomic_write import write_atomically
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.common.resource_ids import SUBSCRIPTION_KEY
+from hsm_pool.data_directory.cloud_settings import BLOB_DOMAIN, LOOPBACK
 
 PATH: Final = "/backup-route?"
 _CREDENTIAL_FILE: Final = "token-issuer/courier-credential"

@@ -16,8 +16,8 @@ from typing import Final
 
 from hsm_pool.cloud.blobs import account_files, azurite
 from hsm_pool.cloud.messages import ApiError
-from hsm_pool.cloud.settings import LOOPBACK
-from hsm_pool.common.atomic_write import create_directories
+from hsm_pool.common.files.atomic_write import create_directories
+from hsm_pool.data_directory.cloud_settings import LOOPBACK
 
 _OPEN_ACCOUNTS_MAX: Final = 64
 _LOG: Final = "azurite.log"

@@ -11,16 +11,16 @@ from hsm_pool.cloud.blobs.access import Access, Account
 from hsm_pool.cloud.blobs.server import BlobServer
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError, Request, Response
-from hsm_pool.cloud.principals import Caller, Principals
 from hsm_pool.cloud.resets import Resets
 from hsm_pool.cloud.resource_manager.compat import Compatibility
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
 from hsm_pool.cloud.resource_manager.providers import blob_containers
 from hsm_pool.cloud.resource_manager.providers.storage_accounts import TYPE, StorageAccounts
-from hsm_pool.common import azure_hosts
-from hsm_pool.common.arm_json import folded
+from hsm_pool.cloud.tenant.principals import Caller, Principals
+from hsm_pool.common.azure import azure_hosts
+from hsm_pool.common.azure.arm_json import folded
+from hsm_pool.common.azure.resource_ids import SUBSCRIPTION_KEY, ResourceId
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.common.resource_ids import SUBSCRIPTION_KEY, ResourceId
 
 
 class BlobEndpoints:

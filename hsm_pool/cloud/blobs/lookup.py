@@ -11,8 +11,8 @@ import socket
 from typing import Final
 
 from hsm_pool import limits
-from hsm_pool.cloud import routes
-from hsm_pool.cloud.settings import BLOB_DOMAIN, LOOPBACK, PROBE_DOMAINS
+from hsm_pool.cloud.routing import routes
+from hsm_pool.data_directory.cloud_settings import BLOB_DOMAIN, LOOPBACK, PROBE_DOMAINS
 
 PATH: Final = "/blob-endpoints/"
 """Followed by an account's name. The response to GET is ``{"port": PORT}``, or a 404."""

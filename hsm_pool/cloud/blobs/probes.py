@@ -11,7 +11,7 @@ from typing import Final
 from xml.etree import ElementTree as ET
 
 from hsm_pool.cloud.messages import ApiError, Request
-from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.files.atomic_write import write_atomically
 
 BODY_BYTES_MAX: Final = 64 * 1024
 _RETENTION: Final = "<RetentionPolicy><Enabled>false</Enabled></RetentionPolicy>"

@@ -25,7 +25,11 @@ from hsm_pool.cloud.blobs import operations, probes
 from hsm_pool.cloud.blobs.access import Access, Account, has_key_signature, shared_key
 from hsm_pool.cloud.blobs.emulators import Emulator, Emulators
 from hsm_pool.cloud.messages import ApiError, Request, Response
-from hsm_pool.cloud.settings import (
+from hsm_pool.common.azure.compat_rules import CONTAINER_EXISTS
+from hsm_pool.common.network.connections import BoundedServer
+from hsm_pool.common.network.http_requests import RequestHandler
+from hsm_pool.common.process import open_files
+from hsm_pool.data_directory.cloud_settings import (
     BLOB_CA_CERTIFICATE,
     BLOB_CERTIFICATE,
     BLOB_DOMAIN,
@@ -33,10 +37,6 @@ from hsm_pool.cloud.settings import (
     PROBE_CERTIFICATE,
     PROBE_DOMAINS,
 )
-from hsm_pool.common import open_files
-from hsm_pool.common.compat_rules import CONTAINER_EXISTS
-from hsm_pool.common.connections import BoundedServer
-from hsm_pool.common.http_requests import RequestHandler
 
 _DIRECTORY: Final = "blobs"
 _CHUNK_BYTES: Final = 256 * 1024

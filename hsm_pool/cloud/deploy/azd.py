@@ -20,11 +20,11 @@ from hsm_pool import limits
 from hsm_pool.client import tokens
 from hsm_pool.client.connection import Connection
 from hsm_pool.cloud.client import CloudClient, CloudError
-from hsm_pool.cloud.deploying import QUERY, Deployment
-from hsm_pool.cloud.template_files import TemplateFile
+from hsm_pool.cloud.deploy.deploying import QUERY, Deployment
+from hsm_pool.cloud.deploy.template_files import TemplateFile
 from hsm_pool.cloud.templates import values
-from hsm_pool.common import azure_hosts
-from hsm_pool.common.compat_rules import AZD_VARIABLE
+from hsm_pool.common.azure import azure_hosts
+from hsm_pool.common.azure.compat_rules import AZD_VARIABLE
 from security_domain.errors import UnreadableFile
 
 _TOKEN: Final = re.compile(r"\$\$|\$\{(?:(\w+)(:?=|:-|(?=\})))?|\}|[^$}]+|\$", re.ASCII)

@@ -14,8 +14,8 @@ from urllib.parse import quote
 
 from hsm_pool.client import real_clock
 from hsm_pool.cloud.client import CloudClient, CloudError, Document, OutcomeUnknown
+from hsm_pool.cloud.deploy.template_files import TemplateFile
 from hsm_pool.cloud.resource_manager.deployments.diagnostics import ROUTINE_CODES
-from hsm_pool.cloud.template_files import TemplateFile
 
 DEFAULT_GROUP: Final = "default"
 DEFAULT_LOCATION: Final = "westeurope"

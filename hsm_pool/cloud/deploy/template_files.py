@@ -38,7 +38,7 @@ class TemplateFile:
     parameters: dict[str, dict[str, Any]] = field(default_factory=dict, repr=False)
     """The ``value`` or ``reference`` of each parameter, by the name that the template declares."""
     is_azd: bool = False
-    """Whether JSON parameter files are read as azd reads them. See :mod:`hsm_pool.cloud.azd`."""
+    """Whether JSON parameter files are read as azd reads them. See :mod:`hsm_pool.cloud.deploy.azd`."""
     from_json: set[str] = field(default_factory=set, compare=False)
     """The parameters whose values come from a JSON parameter file."""
     variables: dict[str, str] | None = field(default=None, repr=False)

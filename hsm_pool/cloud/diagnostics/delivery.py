@@ -27,8 +27,8 @@ from hsm_pool.cloud.messages import ApiError
 from hsm_pool.cloud.resource_manager.encrypted import PRIVATE
 from hsm_pool.cloud.resource_manager.providers.diagnostic_settings import ALIAS
 from hsm_pool.common import logs, timestamps
-from hsm_pool.common.atomic_write import fsync_path
-from hsm_pool.common.audit_record import AuditRecord
+from hsm_pool.common.audit.audit_record import AuditRecord
+from hsm_pool.common.files.atomic_write import fsync_path
 
 FILE: Final = "diagnostics.db"
 """The positions, in the cloud process's directory. It is created with the first setting that delivers."""

@@ -1,4 +1,4 @@
-"""The client of ``hsm_pool.common.diagnostic_feed``. Each partition has its own log, so each is asked."""
+"""The client of ``common.azure.diagnostic_feed``. Each partition has its own log, so each is asked."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from hsm_pool.cloud.diagnostics.records import Resource
 from hsm_pool.cloud.documents import Document
 from hsm_pool.cloud.messages import ApiError, Request
 from hsm_pool.cloud.resource_manager import first_pool
-from hsm_pool.cloud.routes import Routes
-from hsm_pool.common import azure_hosts, diagnostic_feed
+from hsm_pool.cloud.routing.routes import Routes
+from hsm_pool.common.azure import azure_hosts, diagnostic_feed
 
 _TIMEOUT_SECONDS: Final = 5.0
 _TOKEN_REUSE_SECONDS: Final = 60.0

@@ -16,8 +16,8 @@ from typing import Any, Final
 from urllib.parse import parse_qsl
 
 from hsm_pool import limits
-from hsm_pool.common import azure_hosts
-from hsm_pool.common.audit_record import TOKEN_PREFIX, AuditRecord
+from hsm_pool.common.audit.audit_record import TOKEN_PREFIX, AuditRecord
+from hsm_pool.common.azure import azure_hosts
 from hsm_pool.errors import ExternalKeyManagerRefused, ExternalKeyManagerUnavailable
 
 CONTAINER: Final = "insights-logs-auditevent"

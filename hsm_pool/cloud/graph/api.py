@@ -8,12 +8,12 @@ from __future__ import annotations
 from typing import Final
 
 from hsm_pool import limits
-from hsm_pool.cloud.directory import APPLICATION, GROUP, SERVICE_PRINCIPAL
 from hsm_pool.cloud.graph import federation, lists
 from hsm_pool.cloud.graph.lookups import USER, Lookups, not_found
 from hsm_pool.cloud.graph.objects import Objects
 from hsm_pool.cloud.messages import ApiError, Request, Response
-from hsm_pool.cloud.principals import Caller, Principals
+from hsm_pool.cloud.tenant.directory import APPLICATION, GROUP, SERVICE_PRINCIPAL
+from hsm_pool.cloud.tenant.principals import Caller, Principals
 from hsm_pool.common.json_fields import JsonFields
 
 _STORED: Final = {"applications": APPLICATION, "serviceprincipals": SERVICE_PRINCIPAL, "groups": GROUP}

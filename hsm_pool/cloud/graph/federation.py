@@ -13,15 +13,15 @@ from joserfc.errors import JoseError
 from joserfc.jwk import RSAKey
 
 from hsm_pool import limits
-from hsm_pool.cloud.credentials import RSA_BITS_MIN
-from hsm_pool.cloud.directory import Directory
 from hsm_pool.cloud.documents import Document
 from hsm_pool.cloud.graph import lists
 from hsm_pool.cloud.graph.lookups import not_found
 from hsm_pool.cloud.graph.objects import bad_request
 from hsm_pool.cloud.messages import ApiError, Request, Response
+from hsm_pool.cloud.tenant.credentials import RSA_BITS_MIN
+from hsm_pool.cloud.tenant.directory import Directory
+from hsm_pool.common.azure.placeholder_text import contains_placeholder
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.common.placeholder_text import contains_placeholder
 from hsm_pool.errors import InvalidField
 from security_domain.encoding import encode
 

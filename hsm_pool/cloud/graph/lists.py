@@ -10,7 +10,7 @@ from urllib.parse import quote, urlencode
 from hsm_pool import limits
 from hsm_pool.cloud.documents import Document
 from hsm_pool.cloud.messages import Request, Response
-from hsm_pool.common import azure_hosts, resource_filters
+from hsm_pool.common.azure import azure_hosts, resource_filters
 from hsm_pool.errors import InvalidField
 
 _LIST_FIELDS: Final = ("servicePrincipalNames", "identifierUris", "tags")

@@ -9,16 +9,16 @@ from __future__ import annotations
 
 from typing import Final
 
-from hsm_pool.client import development_client
-from hsm_pool.cloud import credentials
-from hsm_pool.cloud.directory import APPLICATION, GROUP, SERVICE_PRINCIPAL, Principal
 from hsm_pool.cloud.documents import Document
 from hsm_pool.cloud.graph.lists import Filter
 from hsm_pool.cloud.messages import ApiError, Request
-from hsm_pool.cloud.principals import Principals
-from hsm_pool.common import microsoft_applications
-from hsm_pool.common.directory_ids import is_generated
+from hsm_pool.cloud.tenant import credentials
+from hsm_pool.cloud.tenant.directory import APPLICATION, GROUP, SERVICE_PRINCIPAL, Principal
+from hsm_pool.cloud.tenant.principals import Principals
+from hsm_pool.common.azure import microsoft_applications
+from hsm_pool.common.azure.directory_ids import is_generated
 from hsm_pool.common.guids import GUID
+from hsm_pool.data_directory import development_client
 
 USER: Final = "user"
 OWNERS: Final = "@owners"

@@ -9,15 +9,16 @@ import json
 from typing import Final
 
 from hsm_pool import limits
-from hsm_pool.cloud import credentials
-from hsm_pool.cloud.credentials import CERTIFICATES, PASSWORDS
-from hsm_pool.cloud.directory import APPLICATION, GROUP, SERVICE_PRINCIPAL
 from hsm_pool.cloud.documents import Document
 from hsm_pool.cloud.graph.lookups import OWNERS, Lookups, not_found
 from hsm_pool.cloud.messages import ApiError
-from hsm_pool.cloud.principals import Principals
-from hsm_pool.common import microsoft_applications, timestamps
-from hsm_pool.common.directory_ids import new_application_id, new_id
+from hsm_pool.cloud.tenant import credentials
+from hsm_pool.cloud.tenant.credentials import CERTIFICATES, PASSWORDS
+from hsm_pool.cloud.tenant.directory import APPLICATION, GROUP, SERVICE_PRINCIPAL
+from hsm_pool.cloud.tenant.principals import Principals
+from hsm_pool.common import timestamps
+from hsm_pool.common.azure import microsoft_applications
+from hsm_pool.common.azure.directory_ids import new_application_id, new_id
 from hsm_pool.common.json_fields import JsonFields
 
 _NAME_LENGTH_MAX: Final = 256

@@ -13,10 +13,10 @@ from ipaddress import IPv4Address
 from typing import Final
 
 from hsm_pool import limits
-from hsm_pool.cloud import failover, routes
 from hsm_pool.cloud.blobs import lookup
-from hsm_pool.cloud.settings import LOOPBACK
-from hsm_pool.common import azure_hosts
+from hsm_pool.cloud.routing import failover, routes
+from hsm_pool.common.azure import azure_hosts
+from hsm_pool.data_directory.cloud_settings import LOOPBACK
 
 _FIRST_ADDRESS: Final = IPv4Address("127.77.0.1")
 _HTTP_PORT, _HTTPS_PORT, _PORT_MAX = 80, 443, 65_535

@@ -15,11 +15,11 @@ from urllib.parse import urlsplit
 from hsm_pool import limits
 from hsm_pool.client import region_files
 from hsm_pool.client.connection import Connection, NoConnection, load_connection
-from hsm_pool.cloud import isolated_runs, private_network, routes
 from hsm_pool.cloud.isolation import namespaces
 from hsm_pool.cloud.isolation.destinations import Destinations
 from hsm_pool.cloud.isolation.relay import Relay
-from hsm_pool.cloud.settings import authority_files, hosted_directory
+from hsm_pool.cloud.routing import isolated_runs, private_network, routes
+from hsm_pool.data_directory.cloud_settings import authority_files, hosted_directory
 
 _DNS_PORT: Final = 53
 _POLL_SECONDS: Final = 0.2

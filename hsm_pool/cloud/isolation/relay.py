@@ -19,12 +19,13 @@ import dns.rdatatype
 import dns.rrset
 
 from hsm_pool import limits
-from hsm_pool.cloud.balancer import Backend, Balancer
 from hsm_pool.cloud.isolation.destinations import Destinations
-from hsm_pool.cloud.outbound import connect
-from hsm_pool.cloud.routes import Rejected
-from hsm_pool.cloud.settings import LOOPBACK
-from hsm_pool.common import azure_hosts, open_files
+from hsm_pool.cloud.routing.balancer import Backend, Balancer
+from hsm_pool.cloud.routing.outbound import connect
+from hsm_pool.cloud.routing.routes import Rejected
+from hsm_pool.common.azure import azure_hosts
+from hsm_pool.common.process import open_files
+from hsm_pool.data_directory.cloud_settings import LOOPBACK
 
 _QUERY_BYTES_MAX: Final = 4096
 _CHUNK_BYTES: Final = 64 * 1024

@@ -13,8 +13,8 @@ from http import HTTPStatus
 from http.client import HTTPException
 from typing import Final
 
-from hsm_pool.common import issuer_server
-from hsm_pool.common.administrator_role import PATH, RoleState
+from hsm_pool.common.azure.administrator_role import PATH, RoleState
+from hsm_pool.common.network import issuer_server
 
 _WAIT_SECONDS: Final = 2.5
 """Long enough to ask an idle partition again after two silent ones, because the first probe only wakes it."""

@@ -21,23 +21,16 @@ from typing import Final
 from joserfc.jwk import ECKey
 
 from hsm_pool import limits
-from hsm_pool.client import development_client
-from hsm_pool.cloud import documents, internal_errors, resets, routes
+from hsm_pool.cloud import documents, internal_errors, resets
 from hsm_pool.cloud.blobs import backups, lookup
 from hsm_pool.cloud.blobs.appends import Appender
 from hsm_pool.cloud.blobs.endpoints import BlobEndpoints
-from hsm_pool.cloud.default_sign_in import DefaultSignIn
 from hsm_pool.cloud.diagnostics import delivery as log_delivery
 from hsm_pool.cloud.diagnostics.feed import Feed
-from hsm_pool.cloud.directory import Directory
-from hsm_pool.cloud.entra import Entra
 from hsm_pool.cloud.graph import federation
 from hsm_pool.cloud.graph.api import Graph
-from hsm_pool.cloud.managed_identity import ManagedIdentities
 from hsm_pool.cloud.messages import ApiError, Request, Response
-from hsm_pool.cloud.persistent_connections import PersistentHandler
-from hsm_pool.cloud.principals import Caller, Principals
-from hsm_pool.cloud.private_sign_in import PrivateSignIn
+from hsm_pool.cloud.process.persistent_connections import PersistentHandler
 from hsm_pool.cloud.resource_manager import compat, state
 from hsm_pool.cloud.resource_manager.deployments.routes import carries_template
 from hsm_pool.cloud.resource_manager.encrypted import EncryptedResources
@@ -55,12 +48,20 @@ from hsm_pool.cloud.resource_manager.providers.recorded import WrittenTypes
 from hsm_pool.cloud.resource_manager.providers.storage_accounts import StorageAccounts
 from hsm_pool.cloud.resource_manager.root_keys import RootKeys
 from hsm_pool.cloud.resource_manager.service import resource_manager
-from hsm_pool.cloud.settings import CA_CERTIFICATE
-from hsm_pool.common import azure_hosts, compat_rules, diagnostic_feed, event_feed
-from hsm_pool.common.atomic_write import write_atomically
-from hsm_pool.common.azure_policy import pool_policy
+from hsm_pool.cloud.routing import routes
+from hsm_pool.cloud.sign_in.default_sign_in import DefaultSignIn
+from hsm_pool.cloud.sign_in.entra import Entra
+from hsm_pool.cloud.sign_in.managed_identity import ManagedIdentities
+from hsm_pool.cloud.sign_in.private_sign_in import PrivateSignIn
+from hsm_pool.cloud.tenant.directory import Directory
+from hsm_pool.cloud.tenant.principals import Caller, Principals
+from hsm_pool.common.azure import azure_hosts, compat_rules, diagnostic_feed, event_feed
+from hsm_pool.common.azure.azure_policy import pool_policy
+from hsm_pool.common.files.atomic_write import write_atomically
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.settings import TokenIssuerSettings
+from hsm_pool.data_directory import development_client
+from hsm_pool.data_directory.cloud_settings import CA_CERTIFICATE
 from hsm_pool.errors import InvalidField
 
 _IDENTITY_CREDENTIALS_PATH: Final = "/identity-credentials"

@@ -14,7 +14,7 @@ from joserfc import jwt
 from joserfc.jwk import ECKey
 
 from hsm_pool import limits
-from hsm_pool.common.development_authority import ISSUER_PATH
+from hsm_pool.common.azure.development_authority import ISSUER_PATH
 
 TOKEN_PATH = ISSUER_PATH + "/token"
 _KEYS_MAX = 8

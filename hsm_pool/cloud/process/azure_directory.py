@@ -10,9 +10,9 @@ import re
 import uuid
 from typing import Any, Final
 
-from hsm_pool.client.development_client import NAME, object_id
-from hsm_pool.cloud.entra import REQUIRED_METADATA
-from hsm_pool.common import azure_subscription
+from hsm_pool.cloud.sign_in.entra import REQUIRED_METADATA
+from hsm_pool.common.azure import azure_subscription
+from hsm_pool.data_directory.development_client import NAME, object_id
 
 _CONFIGURATION: Final = re.compile(
     r"/([A-Za-z0-9.-]{1,64}(?:/[A-Za-z0-9.-]{1,64})?)/(v2\.0/)?\.well-known/openid-configuration"

@@ -16,8 +16,8 @@ from dataclasses import asdict, dataclass, field
 from typing import Any, Final, NamedTuple
 
 from hsm_pool.cloud import internal_errors
-from hsm_pool.common.backup_job import BackupJob, Status
-from hsm_pool.common.threads import try_start
+from hsm_pool.common.azure.backup_job import BackupJob, Status
+from hsm_pool.common.process.threads import try_start
 from hsm_pool.errors import MHSMError
 
 JOB_SECONDS_MAX: Final = 3_000.0

@@ -11,20 +11,21 @@ from typing import Any, Final
 
 from azure.core.credentials import AccessToken, AzureSasCredential
 
-from hsm_pool.client import backup_calls, backups
-from hsm_pool.client.azure_blobs import BlobFolder, parse_url
-from hsm_pool.client.azure_environment import write_authorities
+from hsm_pool.client import backups
+from hsm_pool.client.azure.azure_blobs import BlobFolder, parse_url
+from hsm_pool.client.azure.azure_environment import write_authorities
+from hsm_pool.client.builders import backup_calls
 from hsm_pool.client.connection import Connection, token_partition
 from hsm_pool.client.locations import open_location
 from hsm_pool.client.pool import Pool
 from hsm_pool.cloud.blobs import sas
 from hsm_pool.cloud.blobs.backups import Job, Route, request_route
-from hsm_pool.cloud.settings import BLOB_CA_CERTIFICATE
-from hsm_pool.common import azure_hosts
-from hsm_pool.common.atomic_write import write_atomically
-from hsm_pool.common.backup_job import KEY_NOT_RESTORED
+from hsm_pool.cloud.process.backup_courier import DOWNLOADS, JOB_SECONDS_MAX, JobFailed, Outcome
+from hsm_pool.common.azure import azure_hosts
+from hsm_pool.common.azure.backup_job import KEY_NOT_RESTORED
+from hsm_pool.common.files.atomic_write import write_atomically
+from hsm_pool.data_directory.cloud_settings import BLOB_CA_CERTIFICATE
 from hsm_pool.errors import InvalidField, MHSMError
-from hsm_pool.identity.backup_courier import DOWNLOADS, JOB_SECONDS_MAX, JobFailed, Outcome
 
 _BACKED_UP_FILE: Final = "backed-up"
 """An empty file in the cloud process's directory, which exists once a backup job has succeeded."""

@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, Final
 
-from hsm_pool.common.connections import BoundedServer
-from hsm_pool.common.http_requests import RequestHandler
+from hsm_pool.common.network.connections import BoundedServer
+from hsm_pool.common.network.http_requests import RequestHandler
 
 _IDLE_SECONDS: Final = 120.0
 """Longer than Go and .NET retain an idle connection, so that closing one rarely races with a request."""

@@ -1,4 +1,4 @@
-"""The cloud process and its token issuer: ``python -m hsm_pool.identity.issuer --settings FILE``.
+"""The cloud process and its token issuer: ``python -m hsm_pool.cloud.process.server --settings FILE``.
 
 The issuer stands in for Microsoft Entra ID and publishes its key set. The signing keys are stored in the
 process's directory, so tokens stay valid when the pool restarts. Each machine of a pool runs one issuer, and
@@ -11,12 +11,12 @@ assertion (RFC 7523), and receives a new token with the same expiry.
 
 This process also runs the development attestation authority, and the service that copies backups to Azure
 Blob Storage. If it is started with ``--cloud``, the same port also serves the APIs of
-:mod:`hsm_pool.cloud.api`.
+:mod:`hsm_pool.cloud.process.api`.
 """
 
 from __future__ import annotations
 
-from hsm_pool.common import fast_imports
+from hsm_pool.common.process import fast_imports
 
 # isort: split
 
@@ -46,24 +46,26 @@ from joserfc.jwk import ECKey
 from joserfc.jws import JWSRegistry
 
 from hsm_pool import limits
-from hsm_pool.client import development_client
-from hsm_pool.client.development_client import object_id
 from hsm_pool.cloud import internal_errors
-from hsm_pool.cloud.api import RUN_PATHS, CloudApi, CloudHandler
 from hsm_pool.cloud.messages import Request
-from hsm_pool.cloud.persistent_connections import PersistentHandler, PersistentServer
-from hsm_pool.cloud.settings import API_CERTIFICATE
-from hsm_pool.common import azure_hosts, development_authority, logs, open_files
+from hsm_pool.cloud.process import attestation_authority, azure_directory
+from hsm_pool.cloud.process.administrator_check import AdministratorCheck
+from hsm_pool.cloud.process.api import RUN_PATHS, CloudApi, CloudHandler
+from hsm_pool.cloud.process.attestation_authority import AttestationAuthority
+from hsm_pool.cloud.process.backup_courier import DOWNLOADS, BackupCourier, JobOverlaps, Outcome, TooManyJobs
+from hsm_pool.cloud.process.persistent_connections import PersistentHandler, PersistentServer
+from hsm_pool.common import logs
 from hsm_pool.common import settings as settings_module
-from hsm_pool.common.administrator_role import HEADERS, PRINCIPAL, PROVISIONAL, RoleState
-from hsm_pool.common.backup_job import JOBS_PATH, OVERLAP_HEADER
+from hsm_pool.common.azure import azure_hosts, development_authority
+from hsm_pool.common.azure.administrator_role import HEADERS, PRINCIPAL, PROVISIONAL, RoleState
+from hsm_pool.common.azure.backup_job import JOBS_PATH, OVERLAP_HEADER
+from hsm_pool.common.process import open_files
+from hsm_pool.common.process.threads import WorkerPool
 from hsm_pool.common.settings import REQUESTED_RESOURCE_CLAIM, TokenIssuerSettings, listened_on
-from hsm_pool.common.threads import WorkerPool
-from hsm_pool.identity import attestation_authority, azure_directory
-from hsm_pool.identity.administrator_check import AdministratorCheck
-from hsm_pool.identity.attestation_authority import AttestationAuthority
-from hsm_pool.identity.backup_courier import DOWNLOADS, BackupCourier, JobOverlaps, Outcome, TooManyJobs
-from hsm_pool.identity.issuer_files import (
+from hsm_pool.data_directory import development_client
+from hsm_pool.data_directory.cloud_settings import API_CERTIFICATE
+from hsm_pool.data_directory.development_client import object_id
+from hsm_pool.data_directory.issuer_files import (
     ATTESTATION_KEY,
     KEYS_PATH,
     SIGNING_KEY,
@@ -489,7 +491,7 @@ def main() -> int:
     shutil.rmtree(directory / DOWNLOADS, ignore_errors=True)  # left by interrupted jobs
 
     def work(request: Mapping[str, Any]) -> Outcome:
-        from hsm_pool.identity.backup_work import BackupWork  # heavy, and most pools never need it
+        from hsm_pool.cloud.process.backup_work import BackupWork  # heavy, and most pools never need it
 
         ca_file = settings.identity.ca_file
         worker = BackupWork(

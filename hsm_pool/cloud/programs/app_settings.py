@@ -12,9 +12,9 @@ from typing import Final
 from hsm_pool.client import tokens
 from hsm_pool.client.connection import Connection, GatewayConnection
 from hsm_pool.cloud.client import CloudClient, CloudError, sign_in
-from hsm_pool.cloud.environment import OTHER_SIGN_IN
-from hsm_pool.common import azure_hosts
-from hsm_pool.common.placeholder_text import contains_placeholder
+from hsm_pool.cloud.programs.environment import OTHER_SIGN_IN
+from hsm_pool.common.azure import azure_hosts
+from hsm_pool.common.azure.placeholder_text import contains_placeholder
 
 _PREFIX: Final = "@microsoft.keyvault("
 _SECRET_URI: Final = re.compile(

@@ -7,8 +7,8 @@ import uuid
 from pathlib import Path
 from typing import Any, Final
 
-from hsm_pool.common import azure_subscription
-from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.azure import azure_subscription
+from hsm_pool.common.files.atomic_write import write_atomically
 
 _CONFIG: Final = b"""[core]
 collect_telemetry = false

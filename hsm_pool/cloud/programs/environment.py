@@ -19,11 +19,11 @@ from urllib.parse import quote, urlsplit
 from hsm_pool import limits
 from hsm_pool.client.connection import Connection, GatewayConnection
 from hsm_pool.client.tokens import UnknownIdentity, identity_credentials, principal_credentials
-from hsm_pool.cloud import az_profile, network_variables
-from hsm_pool.cloud.settings import authority_files
-from hsm_pool.common import azure_hosts
-from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.cloud.programs import az_profile, network_variables
+from hsm_pool.common.azure import azure_hosts
+from hsm_pool.common.files.atomic_write import write_atomically
 from hsm_pool.common.guids import GUID
+from hsm_pool.data_directory.cloud_settings import authority_files
 
 CREDENTIALS: Final = ("all", "secret", "managed-identity", "workload-identity")
 _DIRECTORY: Final = "cloud-clients"

@@ -12,8 +12,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.client.ca_bundles import read_trust_file
-from hsm_pool.cloud.routes import may_cover_azure
+from hsm_pool.client.azure.ca_bundles import read_trust_file
+from hsm_pool.cloud.routing.routes import may_cover_azure
 
 TRUST_STORE: Final = "mhsm-truststore.p12"
 _OPTION: Final = re.compile(r"""(?:"[^"]*+"|'[^']*+'|\S)++""")

@@ -6,10 +6,11 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from hsm_pool.client import ca_bundles, proxy_settings
-from hsm_pool.client.proxy_settings import DIRECT_HOSTS, OUTER_PROXY, ProxySettings, split_hosts
-from hsm_pool.cloud import java, routes
-from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.client.azure import ca_bundles, proxy_settings
+from hsm_pool.client.azure.proxy_settings import DIRECT_HOSTS, OUTER_PROXY, ProxySettings, split_hosts
+from hsm_pool.cloud.programs import java
+from hsm_pool.cloud.routing import routes
+from hsm_pool.common.files.atomic_write import write_atomically
 
 
 def create(

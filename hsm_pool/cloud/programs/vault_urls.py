@@ -5,10 +5,10 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from hsm_pool.client.azure_environment import vault_url
+from hsm_pool.client.azure.azure_environment import vault_url
 from hsm_pool.client.connection import Connection
-from hsm_pool.cloud import settings
-from hsm_pool.common import azure_hosts
+from hsm_pool.common.azure import azure_hosts
+from hsm_pool.data_directory import cloud_settings
 
 
 def url_for_programs(connection: Connection, vault: str) -> str:
@@ -20,6 +20,6 @@ def url_for_programs(connection: Connection, vault: str) -> str:
     """
     if gateway := connection.gateway:
         proxied = "HTTPS_PROXY" in os.environ and os.environ.get("AZURE_TENANT_ID") == gateway.tenant_id
-        if proxied or settings.load(Path(connection.data_directory)).is_exposed:
+        if proxied or cloud_settings.load(Path(connection.data_directory)).is_exposed:
             return azure_hosts.vault_url(vault)
     return vault_url(connection.rest, vault) if connection.rest else ""

@@ -13,21 +13,21 @@ from http import HTTPStatus
 from typing import Final
 
 from hsm_pool import limits
-from hsm_pool.cloud import app_settings
-from hsm_pool.cloud.directory import Principal
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError, Request, Response
-from hsm_pool.cloud.principals import Principals
+from hsm_pool.cloud.programs import app_settings
 from hsm_pool.cloud.resource_manager import app_rules, apps
 from hsm_pool.cloud.resource_manager.apps import App, Reference
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
 from hsm_pool.cloud.resource_manager.provider import ArmCall, Handler, ResourceType
 from hsm_pool.cloud.resource_manager.providers import identities
 from hsm_pool.cloud.templates.values import is_secure
-from hsm_pool.common import azure_hosts, compat_rules
-from hsm_pool.common.arm_json import field_at
-from hsm_pool.common.placeholder_text import contains_placeholder
-from hsm_pool.common.resource_ids import ResourceId
+from hsm_pool.cloud.tenant.directory import Principal
+from hsm_pool.cloud.tenant.principals import Principals
+from hsm_pool.common.azure import azure_hosts, compat_rules
+from hsm_pool.common.azure.arm_json import field_at
+from hsm_pool.common.azure.placeholder_text import contains_placeholder
+from hsm_pool.common.azure.resource_ids import ResourceId
 
 _Send = Callable[[Request], Response]
 _CAUSES: Final = {

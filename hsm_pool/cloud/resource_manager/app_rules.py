@@ -12,9 +12,9 @@ from typing import Any, Final, NamedTuple
 from hsm_pool.cloud.messages import ApiError
 from hsm_pool.cloud.resource_manager.provider import ArmCall
 from hsm_pool.cloud.templates.values import REDACTED, is_secure
-from hsm_pool.common import compat_rules
-from hsm_pool.common.arm_json import field_at
-from hsm_pool.common.placeholder_text import contains_placeholder
+from hsm_pool.common.azure import compat_rules
+from hsm_pool.common.azure.arm_json import field_at
+from hsm_pool.common.azure.placeholder_text import contains_placeholder
 
 CONTAINER_TYPES: Final = ("microsoft.app/containerapps", "microsoft.app/jobs")
 _LINUX_SETTING_NAME: Final = re.compile(r"[A-Za-z0-9_.]+")

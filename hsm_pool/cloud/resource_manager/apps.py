@@ -11,16 +11,16 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from hsm_pool.cloud import app_settings
-from hsm_pool.cloud.directory import Directory, Principal
 from hsm_pool.cloud.documents import Document, DocumentStore
+from hsm_pool.cloud.programs import app_settings
 from hsm_pool.cloud.resource_manager import app_rules, marks
 from hsm_pool.cloud.resource_manager.app_rules import CONTAINER_TYPES, containers, items
 from hsm_pool.cloud.resource_manager.providers import web_apps
 from hsm_pool.cloud.templates import values
-from hsm_pool.common.arm_json import field_at
-from hsm_pool.common.placeholder_text import contains_placeholder
-from hsm_pool.common.resource_ids import ResourceId
+from hsm_pool.cloud.tenant.directory import Directory, Principal
+from hsm_pool.common.azure.arm_json import field_at
+from hsm_pool.common.azure.placeholder_text import contains_placeholder
+from hsm_pool.common.azure.resource_ids import ResourceId
 from hsm_pool.errors import InvalidField
 
 _NAME_VARIABLES: Final = {

@@ -6,9 +6,9 @@ from collections.abc import Callable
 
 from hsm_pool.cloud.documents import Document
 from hsm_pool.cloud.messages import ApiError
-from hsm_pool.cloud.principals import Caller
-from hsm_pool.common import action_patterns
-from hsm_pool.common.resource_ids import ResourceId, contains
+from hsm_pool.cloud.tenant.principals import Caller
+from hsm_pool.common.azure import action_patterns
+from hsm_pool.common.azure.resource_ids import ResourceId, contains
 
 
 class Permissions:

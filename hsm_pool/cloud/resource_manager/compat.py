@@ -16,7 +16,7 @@ import structlog
 from hsm_pool import limits
 from hsm_pool.cloud.messages import ApiError, Request, Response
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
-from hsm_pool.common.compat_rules import FINDINGS_PATH, CompatRule
+from hsm_pool.common.azure.compat_rules import FINDINGS_PATH, CompatRule
 
 TIMEOUT_SECONDS: Final = 5.0
 _PENDING: Final[ContextVar[list[tuple[Callable[[], None], bool]] | None]] = ContextVar(

@@ -19,9 +19,9 @@ from hsm_pool.cloud.resource_manager.provider import (
 from hsm_pool.cloud.resource_manager.recorded_types import with_computed
 from hsm_pool.cloud.resource_manager.root_keys import KeyChoice, RootKey, RootKeys, Service
 from hsm_pool.cloud.resource_manager.stored import NO_EFFECT_HEADER, StoredResources, returned_fields
-from hsm_pool.common.arm_json import field_at, folded
+from hsm_pool.common.azure.arm_json import field_at, folded
+from hsm_pool.common.azure.resource_ids import ResourceId
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.common.resource_ids import ResourceId
 
 PRIVATE: Final = "_private"
 """The field of a stored resource that no response contains."""

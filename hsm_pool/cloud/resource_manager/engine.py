@@ -9,10 +9,8 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from hsm_pool.cloud.directory import Directory
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError, Request, Response
-from hsm_pool.cloud.principals import Caller
 from hsm_pool.cloud.resource_manager import lists, request_rules
 from hsm_pool.cloud.resource_manager.authorization import Permissions
 from hsm_pool.cloud.resource_manager.compat import Compatibility
@@ -29,8 +27,10 @@ from hsm_pool.cloud.resource_manager.provider import (
     not_found,
 )
 from hsm_pool.cloud.resource_manager.scope_guard import ScopeGuard
-from hsm_pool.common import arm_json
-from hsm_pool.common.resource_ids import GROUP_TYPE, ResourceId
+from hsm_pool.cloud.tenant.directory import Directory
+from hsm_pool.cloud.tenant.principals import Caller
+from hsm_pool.common.azure import arm_json
+from hsm_pool.common.azure.resource_ids import GROUP_TYPE, ResourceId
 from hsm_pool.errors import InvalidField
 
 _VERBS: Final = {"GET": "read", "PUT": "write", "PATCH": "write", "DELETE": "delete", "POST": "action"}

@@ -20,12 +20,12 @@ from typing import Final
 from urllib.parse import urlencode, urlsplit
 
 from hsm_pool import limits
-from hsm_pool.client.shared_rest_port import SharedPortConnection, retry_after_reset
+from hsm_pool.client.azure.shared_rest_port import SharedPortConnection, retry_after_reset
 from hsm_pool.cloud.documents import Document, expected_reset
 from hsm_pool.cloud.messages import ApiError, Request, Response
-from hsm_pool.cloud.principals import Caller
-from hsm_pool.common import azure_hosts, azure_subscription
-from hsm_pool.common.resource_ids import ResourceId
+from hsm_pool.cloud.tenant.principals import Caller
+from hsm_pool.common.azure import azure_hosts, azure_subscription
+from hsm_pool.common.azure.resource_ids import ResourceId
 
 _REQUEST_HEADERS: Final = ("authorization", "content-type", "user-agent", "x-ms-client-request-id")
 _RESPONSE_HEADERS: Final = ("Allow", "Location", "Retry-After", "WWW-Authenticate", "x-ms-request-id")

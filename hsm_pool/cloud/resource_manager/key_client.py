@@ -12,14 +12,14 @@ from functools import partial
 from http import HTTPStatus
 from typing import Final
 
-from hsm_pool.cloud import balancer
 from hsm_pool.cloud.documents import Document
 from hsm_pool.cloud.messages import ApiError, Request, Response
-from hsm_pool.cloud.principals import Principals
 from hsm_pool.cloud.resource_manager import first_pool
 from hsm_pool.cloud.resource_manager.state import Store
-from hsm_pool.cloud.routes import HsmRoute, Routes
-from hsm_pool.common import azure_hosts
+from hsm_pool.cloud.routing import balancer
+from hsm_pool.cloud.routing.routes import HsmRoute, Routes
+from hsm_pool.cloud.tenant.principals import Principals
+from hsm_pool.common.azure import azure_hosts
 from hsm_pool.errors import InvalidField
 
 _KEY_URL: Final = re.compile(

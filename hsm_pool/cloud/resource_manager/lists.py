@@ -11,7 +11,7 @@ from hsm_pool import limits
 from hsm_pool.cloud.documents import Document
 from hsm_pool.cloud.messages import Response
 from hsm_pool.cloud.resource_manager.provider import ArmCall
-from hsm_pool.common import azure_hosts, resource_filters
+from hsm_pool.common.azure import azure_hosts, resource_filters
 from hsm_pool.errors import InvalidField
 
 _TOP: Final = re.compile(r"[1-9][0-9]{0,8}")

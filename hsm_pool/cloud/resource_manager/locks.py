@@ -13,9 +13,9 @@ from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError
 from hsm_pool.cloud.resource_manager.provider import ArmCall, ResourceType
 from hsm_pool.cloud.resource_manager.stored import StoredResources
+from hsm_pool.common.azure.request_schema import Schema
+from hsm_pool.common.azure.resource_ids import SUBSCRIPTION_KEY, ResourceId
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.common.request_schema import Schema
-from hsm_pool.common.resource_ids import SUBSCRIPTION_KEY, ResourceId
 
 TYPE: Final = "Microsoft.Authorization/locks"
 _SCHEMA: Final = Schema("id", "name", "type", properties=Schema("level", "notes", "owners"))

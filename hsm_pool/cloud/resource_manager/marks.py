@@ -14,8 +14,8 @@ from typing import Any, Final
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.templates import placeholders
 from hsm_pool.cloud.templates.values import REDACTED, Placeholder, Secure, is_secure, mark, redact
-from hsm_pool.common.arm_json import field_at
-from hsm_pool.common.resource_ids import ResourceId
+from hsm_pool.common.azure.arm_json import field_at
+from hsm_pool.common.azure.resource_ids import ResourceId
 
 _Path = tuple[str | int, ...]
 _KIND: Final = "marks"

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from hsm_pool.common.azure_policy.model import Definition, Values
-from hsm_pool.common.azure_policy.object_rules import OBJECT_DEFINITIONS
-from hsm_pool.common.azure_policy.resource_rules import RESOURCE_DEFINITIONS
+from hsm_pool.common.azure.azure_policy.model import Definition, Values
+from hsm_pool.common.azure.azure_policy.object_rules import OBJECT_DEFINITIONS
+from hsm_pool.common.azure.azure_policy.resource_rules import RESOURCE_DEFINITIONS
 
 DEFINITIONS: Mapping[str, Definition] = {**OBJECT_DEFINITIONS, **RESOURCE_DEFINITIONS}
 """By lowercase GUID."""

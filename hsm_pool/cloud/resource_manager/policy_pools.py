@@ -1,6 +1,6 @@
 """Brings the pools up to date with the stored Azure Policy assignments.
 
-``hsm_pool.common.azure_policy.pool_policy`` describes the protocol. The file is written before any request is
+``common.azure.azure_policy.pool_policy`` describes the protocol. The file is written before any request is
 sent, so the pools converge without retries if a request fails or this process exits.
 """
 
@@ -21,13 +21,13 @@ from hsm_pool.cloud.documents import DocumentStore
 from hsm_pool.cloud.messages import ApiError, Request, Response
 from hsm_pool.cloud.resource_manager import first_pool
 from hsm_pool.cloud.resource_manager.state import FIRST_POOL_GROUP, Store
-from hsm_pool.cloud.routes import HsmRoute, Routes
-from hsm_pool.cloud.supervisor_wait import await_supervisor
-from hsm_pool.common import azure_hosts
-from hsm_pool.common.atomic_write import write_atomically
-from hsm_pool.common.azure_policy import pool_policy
-from hsm_pool.common.azure_policy.pool_policy import PoolPolicy, ScopedRules
-from hsm_pool.common.regular_files import read_own_file
+from hsm_pool.cloud.resource_manager.supervisor_wait import await_supervisor
+from hsm_pool.cloud.routing.routes import HsmRoute, Routes
+from hsm_pool.common.azure import azure_hosts
+from hsm_pool.common.azure.azure_policy import pool_policy
+from hsm_pool.common.azure.azure_policy.pool_policy import PoolPolicy, ScopedRules
+from hsm_pool.common.files.atomic_write import write_atomically
+from hsm_pool.common.files.regular_files import read_own_file
 
 _ASSIGNMENTS_BYTES_MAX: Final = limits.POOL_POLICY_BYTES_MAX // 2 - 2048
 """The current and the seeded assignments must both fit, beside the other fields."""

@@ -18,10 +18,10 @@ from hsm_pool.cloud.messages import ApiError, Request, Response
 from hsm_pool.cloud.resource_manager.authorization import Permissions
 from hsm_pool.cloud.resource_manager.compat import Compatibility
 from hsm_pool.cloud.resource_manager.first_pool import API_VERSION
-from hsm_pool.common import azure_hosts, request_schema
-from hsm_pool.common.compat_rules import CompatRule
+from hsm_pool.common.azure import azure_hosts, request_schema
+from hsm_pool.common.azure.compat_rules import CompatRule
+from hsm_pool.common.azure.resource_ids import ResourceId
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.common.resource_ids import ResourceId
 
 POLL_SOON: Final = {"Retry-After": "1"}
 """Without this header, Azure's clients wait 30 seconds between polls."""

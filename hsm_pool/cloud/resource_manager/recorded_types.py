@@ -12,9 +12,9 @@ from typing import Any, Final
 
 from hsm_pool.cloud.documents import Document
 from hsm_pool.cloud.resource_manager.fields import DEFAULT_LOCATION
-from hsm_pool.common import placeholder_text
-from hsm_pool.common.arm_json import field_at, spelling
-from hsm_pool.common.resource_ids import ResourceId, contains
+from hsm_pool.common.azure import placeholder_text
+from hsm_pool.common.azure.arm_json import field_at, spelling
+from hsm_pool.common.azure.resource_ids import ResourceId, contains
 
 _ANY_NAME: Final = "*"
 

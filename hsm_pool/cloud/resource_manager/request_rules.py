@@ -8,16 +8,16 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Final
 
-from hsm_pool.cloud.directory import APPLICATION, GROUP, Directory
 from hsm_pool.cloud.messages import ApiError
 from hsm_pool.cloud.resource_manager.deployments import access
 from hsm_pool.cloud.resource_manager.provider import ArmCall
-from hsm_pool.common import action_patterns, compat_rules, microsoft_applications
-from hsm_pool.common.arm_json import folded, lowercase
-from hsm_pool.common.compat_rules import CompatRule
-from hsm_pool.common.directory_ids import is_generated
+from hsm_pool.cloud.tenant.directory import APPLICATION, GROUP, Directory
+from hsm_pool.common.azure import action_patterns, compat_rules, microsoft_applications
+from hsm_pool.common.azure.arm_json import folded, lowercase
+from hsm_pool.common.azure.compat_rules import CompatRule
+from hsm_pool.common.azure.directory_ids import is_generated
+from hsm_pool.common.azure.placeholder_text import contains_placeholder
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.common.placeholder_text import contains_placeholder
 from hsm_pool.errors import InvalidField
 
 _Violation = tuple[CompatRule, str, ApiError | None]

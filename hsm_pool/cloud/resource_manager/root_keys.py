@@ -20,9 +20,9 @@ from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError, Request
 from hsm_pool.cloud.resource_manager.compat import Compatibility
 from hsm_pool.cloud.resource_manager.key_client import Cause, KeyClient, KeyProblem, KeyState, KeyUrl
-from hsm_pool.common import azure_hosts
-from hsm_pool.common.compat_rules import HSM_PURGE_PROTECTION, KEY_ROTATION_DELAY, SQL_HEALING_DELAY
-from hsm_pool.common.resource_ids import ResourceId
+from hsm_pool.common.azure import azure_hosts
+from hsm_pool.common.azure.compat_rules import HSM_PURGE_PROTECTION, KEY_ROTATION_DELAY, SQL_HEALING_DELAY
+from hsm_pool.common.azure.resource_ids import ResourceId
 
 MINUTE_MS: Final = 60_000
 _KIND: Final = "rootKeys"

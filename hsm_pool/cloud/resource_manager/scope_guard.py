@@ -14,7 +14,7 @@ from typing import Final
 
 from hsm_pool import limits
 from hsm_pool.cloud.messages import ApiError
-from hsm_pool.common.resource_ids import GROUP_TYPE, ResourceId, contains
+from hsm_pool.common.azure.resource_ids import GROUP_TYPE, ResourceId, contains
 
 _WAIT_SHARE: Final = 1 / 3
 """The fraction of a request's time limit that it may spend waiting here."""

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from hsm_pool.cloud.documents import DocumentStore
-from hsm_pool.cloud.principals import Principals
 from hsm_pool.cloud.resource_manager.app_references import AppReferences
 from hsm_pool.cloud.resource_manager.compat import Compatibility
 from hsm_pool.cloud.resource_manager.deployments.routes import Deployments, Guard
@@ -35,7 +34,8 @@ from hsm_pool.cloud.resource_manager.providers.storage_accounts import StorageAc
 from hsm_pool.cloud.resource_manager.providers.subscription import Subscription
 from hsm_pool.cloud.resource_manager.providers.vaults import Vaults
 from hsm_pool.cloud.resource_manager.state import Store
-from hsm_pool.common.resource_ids import ResourceId
+from hsm_pool.cloud.tenant.principals import Principals
+from hsm_pool.common.azure.resource_ids import ResourceId
 
 
 def resource_manager(

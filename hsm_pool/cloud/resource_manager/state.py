@@ -16,12 +16,12 @@ from pathlib import Path
 from typing import Any, Final, Literal
 
 from hsm_pool import limits
-from hsm_pool.cloud.settings import is_hsm_name
-from hsm_pool.common import firewall, private_link
-from hsm_pool.common.atomic_write import write_atomically
-from hsm_pool.common.firewall import Firewall
+from hsm_pool.common.azure import firewall, private_link
+from hsm_pool.common.azure.firewall import Firewall
+from hsm_pool.common.files.atomic_write import write_atomically
+from hsm_pool.common.files.regular_files import read_own_file
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.common.regular_files import read_own_file
+from hsm_pool.data_directory.cloud_settings import is_hsm_name
 from hsm_pool.errors import InvalidField
 from security_domain.versions import other_version
 

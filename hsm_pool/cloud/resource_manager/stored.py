@@ -10,10 +10,10 @@ from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError, Response
 from hsm_pool.cloud.resource_manager.fields import location_of, tags_of
 from hsm_pool.cloud.resource_manager.provider import ArmCall, ResourceType, not_found
-from hsm_pool.common import arm_json
+from hsm_pool.common.azure import arm_json
+from hsm_pool.common.azure.request_schema import Schema
+from hsm_pool.common.azure.resource_ids import ResourceId
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.common.request_schema import Schema
-from hsm_pool.common.resource_ids import ResourceId
 
 NO_EFFECT_HEADER: Final = "x-mhsm-no-effect"
 """Lists the fields of a resource that would restrict access or deliver events, but are only recorded.

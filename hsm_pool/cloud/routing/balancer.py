@@ -17,9 +17,9 @@ from contextlib import suppress
 from typing import Final, Literal
 
 from hsm_pool import limits
-from hsm_pool.cloud import failover
-from hsm_pool.cloud.routes import HsmRoute, PartitionPorts, Routes
-from hsm_pool.cloud.settings import LOOPBACK
+from hsm_pool.cloud.routing import failover
+from hsm_pool.cloud.routing.routes import HsmRoute, PartitionPorts, Routes
+from hsm_pool.data_directory.cloud_settings import LOOPBACK
 
 _PROBE: Final = b"HEAD /_mhsm/ready HTTP/1.1\r\nHost: localhost\r\n\r\n"
 _WAKING_PROBE: Final = _PROBE.replace(b"/ready", b"/ready?wake")

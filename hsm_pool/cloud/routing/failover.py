@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from hsm_pool.cloud.routes import PartitionPorts, Rejected, Routes
-from hsm_pool.common import azure_hosts
+from hsm_pool.cloud.routing.routes import PartitionPorts, Rejected, Routes
+from hsm_pool.common.azure import azure_hosts
 
 
 class Unavailable(Rejected):

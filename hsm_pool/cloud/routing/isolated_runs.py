@@ -12,8 +12,8 @@ from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.cloud import routes
-from hsm_pool.common.isolated_addresses import PREFIX
+from hsm_pool.cloud.routing import routes
+from hsm_pool.common.azure.isolated_addresses import PREFIX
 
 _WITHOUT_HOSTS: Final = f"{PREFIX}0.1"
 """The address that all runs without ``--allow-host`` share. It never has a file."""

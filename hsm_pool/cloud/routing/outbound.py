@@ -10,8 +10,8 @@ from http import HTTPStatus
 from typing import Final
 
 from hsm_pool import limits
-from hsm_pool.client.proxy_settings import Proxy
-from hsm_pool.cloud.routes import ERROR_PREFIX
+from hsm_pool.client.azure.proxy_settings import Proxy
+from hsm_pool.cloud.routing.routes import ERROR_PREFIX
 
 _STATUS: Final = re.compile(rb"HTTP/1\.[01] ([0-9]{3})")
 _ORIGIN: Final = re.compile(rb"http://[^/ ]++/?")

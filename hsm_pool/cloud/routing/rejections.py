@@ -14,7 +14,7 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from hsm_pool import limits
-from hsm_pool.cloud.routes import ERROR_PREFIX, REJECTIONS_PATH
+from hsm_pool.cloud.routing.routes import ERROR_PREFIX, REJECTIONS_PATH
 
 _RECONNECT_SECONDS: Final = 0.2
 _LINE_BYTES_MAX: Final = 4096

@@ -15,11 +15,12 @@ from itertools import chain
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.client import hsm_routes
-from hsm_pool.cloud.private_network import Origin
-from hsm_pool.cloud.settings import BLOB_DOMAIN, PROBE_DOMAINS
-from hsm_pool.common import azure_hosts, interpreter
-from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.cloud.routing.private_network import Origin
+from hsm_pool.common.azure import azure_hosts
+from hsm_pool.common.files.atomic_write import write_atomically
+from hsm_pool.common.process import interpreter
+from hsm_pool.data_directory import hsm_routes
+from hsm_pool.data_directory.cloud_settings import BLOB_DOMAIN, PROBE_DOMAINS
 
 # Clients read this part of the table too, and cannot import this package.
 DIRECTORY: Final = hsm_routes.DIRECTORY

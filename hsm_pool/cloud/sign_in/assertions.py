@@ -23,10 +23,10 @@ from joserfc.errors import JoseError
 from joserfc.jwk import RSAKey
 
 from hsm_pool import limits
-from hsm_pool.cloud.directory import Directory, Principal
 from hsm_pool.cloud.documents import Document
-from hsm_pool.cloud.oauth_errors import InvalidClient, OAuthError
-from hsm_pool.common import azure_hosts
+from hsm_pool.cloud.sign_in.oauth_errors import InvalidClient, OAuthError
+from hsm_pool.cloud.tenant.directory import Directory, Principal
+from hsm_pool.common.azure import azure_hosts
 
 _TOKEN_ENDPOINT: Final = re.compile(
     r"https://login\.microsoftonline\.com(:443)?/[a-z0-9.-]{1,253}/(oauth2/v2\.0/token|oauth2/token|v2\.0)"

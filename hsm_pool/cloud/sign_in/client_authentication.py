@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from hsm_pool.cloud import credentials
-from hsm_pool.cloud.assertions import Assertion
-from hsm_pool.cloud.directory import SERVICE_PRINCIPAL, Principal
 from hsm_pool.cloud.documents import Document
-from hsm_pool.cloud.oauth_errors import InvalidClient, OAuthError
-from hsm_pool.cloud.principals import Principals
-from hsm_pool.common import microsoft_applications
-from hsm_pool.common.directory_ids import is_generated
+from hsm_pool.cloud.sign_in.assertions import Assertion
+from hsm_pool.cloud.sign_in.oauth_errors import InvalidClient, OAuthError
+from hsm_pool.cloud.tenant import credentials
+from hsm_pool.cloud.tenant.directory import SERVICE_PRINCIPAL, Principal
+from hsm_pool.cloud.tenant.principals import Principals
+from hsm_pool.common.azure import microsoft_applications
+from hsm_pool.common.azure.directory_ids import is_generated
 
 
 def by_secret(principals: Principals, client_id: str, secret: str) -> Principal:

@@ -11,11 +11,11 @@ import threading
 from collections import deque
 from typing import Final
 
-from hsm_pool.client import development_client
-from hsm_pool.cloud.directory import Principal
-from hsm_pool.cloud.managed_identity import ManagedIdentities
-from hsm_pool.cloud.principals import Principals
-from hsm_pool.common import run_tags
+from hsm_pool.cloud.sign_in.managed_identity import ManagedIdentities
+from hsm_pool.cloud.tenant.directory import Principal
+from hsm_pool.cloud.tenant.principals import Principals
+from hsm_pool.common.audit import run_tags
+from hsm_pool.data_directory import development_client
 
 _SIGN_INS_MAX: Final = 1024
 

@@ -12,12 +12,12 @@ import re
 from typing import Final, Protocol
 from urllib.parse import parse_qsl, unquote_plus
 
-from hsm_pool.cloud import client_authentication
-from hsm_pool.cloud.directory import Principal
 from hsm_pool.cloud.messages import Request, Response
-from hsm_pool.cloud.oauth_errors import OAuthError
-from hsm_pool.cloud.principals import Principals
-from hsm_pool.common import azure_hosts
+from hsm_pool.cloud.sign_in import client_authentication
+from hsm_pool.cloud.sign_in.oauth_errors import OAuthError
+from hsm_pool.cloud.tenant.directory import Principal
+from hsm_pool.cloud.tenant.principals import Principals
+from hsm_pool.common.azure import azure_hosts
 
 REQUIRED_METADATA: Final = {
     "response_types_supported": ["code", "id_token", "code id_token", "id_token token"],

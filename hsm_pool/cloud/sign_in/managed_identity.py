@@ -10,21 +10,21 @@ from collections.abc import Mapping
 from dataclasses import asdict
 from typing import Final
 
-from hsm_pool.client import development_client
-from hsm_pool.cloud import entra
-from hsm_pool.cloud.app_settings import AppSettings
-from hsm_pool.cloud.directory import Principal
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import Request, Response
-from hsm_pool.cloud.principals import Principals
+from hsm_pool.cloud.programs.app_settings import AppSettings
 from hsm_pool.cloud.resource_manager import apps
 from hsm_pool.cloud.resource_manager.apps import App, key_of
 from hsm_pool.cloud.resource_manager.providers import identities
 from hsm_pool.cloud.resource_manager.providers.identity_blocks import ATTACHED, system_identity_id
-from hsm_pool.cloud.routes import MANAGED_IDENTITY_PATH
-from hsm_pool.common.directory_ids import is_generated
+from hsm_pool.cloud.routing.routes import MANAGED_IDENTITY_PATH
+from hsm_pool.cloud.sign_in import entra
+from hsm_pool.cloud.tenant.directory import Principal
+from hsm_pool.cloud.tenant.principals import Principals
+from hsm_pool.common.azure.directory_ids import is_generated
+from hsm_pool.common.azure.resource_ids import ResourceId
 from hsm_pool.common.guids import GUID
-from hsm_pool.common.resource_ids import ResourceId
+from hsm_pool.data_directory import development_client
 
 _CLIENT_ID: Final = ("client_id", "clientid")
 _OBJECT_ID: Final = ("object_id", "principal_id")

@@ -16,9 +16,9 @@ from typing import Final
 from joserfc import jwt
 from joserfc.jwk import ECKey
 
-from hsm_pool.cloud import private_network
 from hsm_pool.cloud.messages import Response
-from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.cloud.routing import private_network
+from hsm_pool.common.files.atomic_write import write_atomically
 from hsm_pool.common.settings import PRIVATE_NETWORK_CLAIM, PUBLIC_ADDRESS_CLAIM
 
 _CREDENTIAL_BYTES: Final = 32

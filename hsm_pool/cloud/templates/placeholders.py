@@ -20,7 +20,7 @@ from hsm_pool.cloud.templates.values import (
     mark,
     redact,
 )
-from hsm_pool.common import placeholder_text
+from hsm_pool.common.azure import placeholder_text
 
 Origins = tuple[str, ...]
 _ORIGINS_MAX: Final = 3

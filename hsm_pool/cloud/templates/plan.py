@@ -18,7 +18,7 @@ from hsm_pool.cloud.templates.signatures import ArgumentError, Function
 from hsm_pool.cloud.templates.template import Evaluation, Pending, Template, Unknown, has_unknown, quoted
 from hsm_pool.cloud.templates.type_checks import Fields, expect, join, part
 from hsm_pool.cloud.templates.values import Placeholder, field, mark, object_like, reveal
-from hsm_pool.common.resource_ids import ResourceId
+from hsm_pool.common.azure.resource_ids import ResourceId
 
 _TEMPLATE_FIELDS: Final = {
     *("type", "name", "apiversion", "scope", "subscriptionid", "resourcegroup", "existing"),

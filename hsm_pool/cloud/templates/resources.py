@@ -13,7 +13,7 @@ from hsm_pool.cloud.templates import placeholders, scopes, values
 from hsm_pool.cloud.templates.errors import TemplateError
 from hsm_pool.cloud.templates.template import Evaluation, Pending, Template, quoted
 from hsm_pool.cloud.templates.type_checks import Fields, expect, join, part
-from hsm_pool.common.resource_ids import ResourceId
+from hsm_pool.common.azure.resource_ids import ResourceId
 
 _EDGES_PER_STEP: Final = 4
 _CYCLE_NAMES_MAX: Final = 10

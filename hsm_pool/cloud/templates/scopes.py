@@ -11,8 +11,8 @@ from hsm_pool.cloud.templates import placeholders
 from hsm_pool.cloud.templates.errors import TemplateError
 from hsm_pool.cloud.templates.signatures import ArgumentError, Function
 from hsm_pool.cloud.templates.values import redact, reveal
-from hsm_pool.common import azure_hosts, azure_subscription
-from hsm_pool.common.resource_ids import ResourceId
+from hsm_pool.common.azure import azure_hosts, azure_subscription
+from hsm_pool.common.azure.resource_ids import ResourceId
 from hsm_pool.errors import InvalidField
 
 DEPLOYMENT_TYPE: Final = "Microsoft.Resources/deployments"

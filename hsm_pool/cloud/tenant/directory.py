@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from hsm_pool.cloud.documents import Document, DocumentStore
+from hsm_pool.common.azure.resource_ids import ResourceId
 from hsm_pool.common.guids import GUID
-from hsm_pool.common.resource_ids import ResourceId
 
 APPLICATION: Final = "application"
 SERVICE_PRINCIPAL: Final = "servicePrincipal"

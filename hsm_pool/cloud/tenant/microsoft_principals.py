@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from hsm_pool.cloud import credentials
-from hsm_pool.cloud.directory import SERVICE_PRINCIPAL, Directory
 from hsm_pool.cloud.documents import Document
-from hsm_pool.common import microsoft_applications
-from hsm_pool.common.microsoft_applications import Application
+from hsm_pool.cloud.tenant import credentials
+from hsm_pool.cloud.tenant.directory import SERVICE_PRINCIPAL, Directory
+from hsm_pool.common.azure import microsoft_applications
+from hsm_pool.common.azure.microsoft_applications import Application
 
 _DELETED: Final = "deletedServicePrincipal"
 

@@ -19,12 +19,12 @@ from joserfc.errors import JoseError
 from joserfc.jwk import ECKey
 
 from hsm_pool import limits
-from hsm_pool.client import development_client
-from hsm_pool.cloud.directory import Directory, Principal
-from hsm_pool.cloud.microsoft_principals import MicrosoftPrincipals
-from hsm_pool.common import azure_hosts, microsoft_applications
+from hsm_pool.cloud.tenant.directory import Directory, Principal
+from hsm_pool.cloud.tenant.microsoft_principals import MicrosoftPrincipals
+from hsm_pool.common.azure import azure_hosts, microsoft_applications
 from hsm_pool.common.guids import GUID
 from hsm_pool.common.settings import POLICY_EXEMPT_CLAIM, PRIVATE_NETWORK_CLAIM, TRUSTED_SERVICE_CLAIM
+from hsm_pool.data_directory import development_client
 
 OWNERS: Final = (development_client.NAME, "administrator")
 """The principals that may perform every management action without a role assignment."""

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import orjson
 
-from hsm_pool.common import audited_operations, run_tags
+from hsm_pool.common.audit import audited_operations, run_tags
 from hsm_pool.errors import PermissionDenied
 
 TOKEN_PREFIX: Final = "token/"  # noqa: S105

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from hsm_pool.common import wildcards
+from hsm_pool.common.azure import wildcards
 
 
 def allows(patterns: Iterable[str], excluded: Iterable[str], action: str) -> bool:

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from hsm_pool.common.audit_record import AuditRecord
+from hsm_pool.common.audit.audit_record import AuditRecord
 
 PATH: Final = "/_mhsm/diagnostics"
 READER: Final = "diagnostic logs"

@@ -12,9 +12,9 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from hsm_pool import limits
+from hsm_pool.common.azure.request_schema import Schema
+from hsm_pool.common.azure.resource_ids import ResourceId
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.common.request_schema import Schema
-from hsm_pool.common.resource_ids import ResourceId
 from hsm_pool.errors import LimitExceeded
 
 ENDPOINT_TYPE: Final = "Microsoft.Network/privateEndpoints"

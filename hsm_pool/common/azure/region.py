@@ -11,7 +11,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.common import spare_files
+from hsm_pool.common.files import spare_files
 
 FILE: Final = "region.json"
 """A pool's file in ``policy/``. A primary that has neither it nor its spare stops replicating."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.common.regular_files import read_own_file
+from hsm_pool.common.files.regular_files import read_own_file
 from hsm_pool.common.settings import PartitionSettings
 
 AZURE: Final = "azure"

@@ -10,7 +10,7 @@ import hashlib
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.common.regular_files import read_own_file
+from hsm_pool.common.files.regular_files import read_own_file
 
 POOL_FIELD: Final = "shared_files"
 ISSUER_KEYS: Final = ("token-issuer/signing-key.json", "token-issuer/attestation-key.json")

@@ -9,7 +9,7 @@ import os
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.common.atomic_write import remove_durably, write_atomically
+from hsm_pool.common.files.atomic_write import remove_durably, write_atomically
 
 SUFFIX: Final = ".spare"
 

@@ -12,13 +12,7 @@ from functools import lru_cache
 
 from cryptography.hazmat.primitives import hashes
 
-from hsm_pool.common.key_kinds import (
-    Curve,
-    KeyOperation,
-    KeyType,
-    contract_name,
-    enum_message,
-)
+from hsm_pool.common.keys.key_kinds import Curve, KeyOperation, KeyType, contract_name, enum_message
 from hsm_pool.errors import AlgorithmNotSupported, InvalidField
 
 

@@ -10,8 +10,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from joserfc.errors import JoseError
 from joserfc.jwk import ECKey, OctKey
 
-from hsm_pool.common.algorithms import RSA_SIZES_BITS
-from hsm_pool.common.key_kinds import KeyOperation
+from hsm_pool.common.keys.algorithms import RSA_SIZES_BITS
+from hsm_pool.common.keys.key_kinds import KeyOperation
 from hsm_pool.errors import InvalidField
 from security_domain import encoding, rsa_keys, saved_json
 from security_domain.errors import UnreadableFile

@@ -1,6 +1,6 @@
 """The option ``--metrics-address``: where partitions serve their metrics besides loopback.
 
-Like :mod:`~hsm_pool.common.rest_formats`, it has a file of its own, which older firmware images ignore.
+Like :mod:`~hsm_pool.common.azure.rest_formats`, it has a file of its own, which older firmware images ignore.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from hsm_pool.common import logs
-from hsm_pool.common.regular_files import read_own_file
+from hsm_pool.common.files.regular_files import read_own_file
 from hsm_pool.common.settings import PartitionSettings, is_address
 
 FILE: Final = "metrics-address"

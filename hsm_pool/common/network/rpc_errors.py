@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 import grpc
 
-from hsm_pool.common.key_kinds import with_azure_names
+from hsm_pool.common.keys.key_kinds import with_azure_names
 from hsm_pool.errors import BY_REASON, DOMAIN, MHSMError, Overloaded
 
 if TYPE_CHECKING:

@@ -12,8 +12,8 @@ from starlette.responses import Response
 
 from hsm_pool.client import calls
 from hsm_pool.client.pool import Pool
-from hsm_pool.common.key_kinds import KeyOperation
-from hsm_pool.common.secret_properties import PROPERTIES
+from hsm_pool.common.azure.secret_properties import PROPERTIES
+from hsm_pool.common.keys.key_kinds import KeyOperation
 from hsm_pool.console import addresses, objects
 from hsm_pool.console.clients import APPLICATION
 from hsm_pool.console.forms import Action

@@ -8,8 +8,8 @@ from starlette.responses import Response
 
 from hsm_pool.cli.common.exit_codes import UNREACHABLE, fail
 from hsm_pool.client import region_findings
-from hsm_pool.client.compat_summary import no_response_from
-from hsm_pool.common.compat_rules import service_of
+from hsm_pool.client.azure.compat_summary import no_response_from
+from hsm_pool.common.azure.compat_rules import service_of
 from hsm_pool.console.clients import ADMINISTRATOR
 from hsm_pool.console.forms import Action, Done, Form, Values
 from hsm_pool.console.objects import time_of

@@ -7,7 +7,7 @@ from typing import Final
 
 from starlette.responses import Response
 
-from hsm_pool.common.resource_ids import ResourceId
+from hsm_pool.common.azure.resource_ids import ResourceId
 from hsm_pool.console.forms import Action
 from hsm_pool.console.visit import Page, Visit
 

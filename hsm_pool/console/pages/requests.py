@@ -13,7 +13,7 @@ from hsm_pool.cli.audit.audit_commands import Entry, full_identity
 from hsm_pool.client import audit_calls
 from hsm_pool.client.audit_records import damage_message
 from hsm_pool.client.pool import Pool
-from hsm_pool.common.audit_record import AuditRecord
+from hsm_pool.common.audit.audit_record import AuditRecord
 from hsm_pool.console import permissions
 from hsm_pool.console.assignments import Assignments, Finding
 from hsm_pool.console.audit_feed import WINDOWS, Filter

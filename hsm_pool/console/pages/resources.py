@@ -8,7 +8,7 @@ from typing import Final
 
 from starlette.responses import Response
 
-from hsm_pool.common.resource_ids import ResourceId
+from hsm_pool.common.azure.resource_ids import ResourceId
 from hsm_pool.console import directory
 from hsm_pool.console.cloud import ITEMS_MAX
 from hsm_pool.console.forms import Action

@@ -14,7 +14,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from hsm_pool.cloud.resource_manager.fields import DEFAULT_LOCATION
-from hsm_pool.cloud.settings import (
+from hsm_pool.common.azure import azure_hosts, cloud_identity
+from hsm_pool.common.files.atomic_write import write_atomically
+from hsm_pool.data_directory.cloud_settings import (
     API_CERTIFICATE,
     BLOB_CA_CERTIFICATE,
     BLOB_CERTIFICATE,
@@ -24,9 +26,7 @@ from hsm_pool.cloud.settings import (
     PROBE_CERTIFICATE,
     PROBE_DOMAINS,
 )
-from hsm_pool.common import azure_hosts, cloud_identity
-from hsm_pool.common.atomic_write import write_atomically
-from hsm_pool.identity.issuer_files import SIGNING_KEY, load_or_create_key, tenant_id_of
+from hsm_pool.data_directory.issuer_files import SIGNING_KEY, load_or_create_key, tenant_id_of
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.provisioning.pki import POOL_VALIDITY, SHORT_VALIDITY, Authority
 

@@ -12,21 +12,23 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Final, Literal
 
-from hsm_pool.client import nested_pools, region_files
+from hsm_pool.client import region_files
 from hsm_pool.client.region_files import LinkReport, Observation, RegionFiles
 from hsm_pool.cloud.resource_manager import state
-from hsm_pool.cloud.routes import HsmRoute, RegionRoute
-from hsm_pool.common import interpreter, spare_files
-from hsm_pool.common.atomic_write import write_atomically
-from hsm_pool.node.provisioning import ports
-from hsm_pool.node.supervision import partition_states, region_state, users
-from hsm_pool.node.supervision.hosted_pools import (
+from hsm_pool.cloud.routing.routes import HsmRoute, RegionRoute
+from hsm_pool.common.files import spare_files
+from hsm_pool.common.files.atomic_write import write_atomically
+from hsm_pool.common.process import interpreter
+from hsm_pool.data_directory import nested_pools
+from hsm_pool.node.cloud.hosted_pools import (
     BACKOFF_SECONDS,
     HostedPool,
     delete_pool,
     request_purge_protection,
 )
-from hsm_pool.node.supervision.processes import Child, RunAs
+from hsm_pool.node.process_control import partition_states, users
+from hsm_pool.node.process_control.processes import Child, RunAs
+from hsm_pool.node.provisioning import ports, region_state
 
 JOIN_SECONDS: Final = 120.0
 """How long a new extension may take to start and to receive the security domain."""
@@ -128,7 +130,7 @@ class Extension:
         record = self._record
         assert record
         if self.pool is None:
-            command = interpreter.module_command("hsm_pool.node.extension_pool")
+            command = interpreter.module_command("hsm_pool.node.cloud.extension_pool")
             command += [f"--first-pool={files.first_pool}", f"--name={files.hsm_name}"]
             command += [f"--region={record.name}", f"--primary-region={location}"]
             self.pool = HostedPool(files.extension, command)
@@ -181,7 +183,7 @@ class Extension:
 
     def _create_link(self, user: RunAs | None) -> Child:
         files = self._files
-        command = interpreter.module_command("hsm_pool.node.link_process")
+        command = interpreter.module_command("hsm_pool.node.cloud.link_process")
         command += [f"--first-pool={files.first_pool}", f"--name={files.hsm_name}"]
         command += [f"--primary={endpoint}" for endpoint in ports.client_endpoints(files.primary)]
         command += [f"--extension={endpoint}" for endpoint in ports.client_endpoints(files.extension)]

@@ -14,17 +14,16 @@ from dataclasses import fields, replace
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.client import data_directory, nested_pools, node_settings
 from hsm_pool.client.region_files import RegionFiles
-from hsm_pool.cloud import settings as cloud_settings
-from hsm_pool.common import interpreter
 from hsm_pool.common import settings as settings_module
-from hsm_pool.common.atomic_write import write_atomically
-from hsm_pool.common.regular_files import read_own_file
+from hsm_pool.common.files.atomic_write import write_atomically
+from hsm_pool.common.files.regular_files import read_own_file
+from hsm_pool.common.process import interpreter
+from hsm_pool.data_directory import cloud_settings, nested_pools, node_settings, pool_files
 from hsm_pool.limits import PARTITIONS
-from hsm_pool.node.provisioning import cloud_certificates, layout, pool_firmware, stored_rest_formats
-from hsm_pool.node.supervision import region_state
-from hsm_pool.node.supervision.process_facts import supervisor_process_id
+from hsm_pool.node.cloud import cloud_certificates
+from hsm_pool.node.process_control.process_facts import supervisor_process_id
+from hsm_pool.node.provisioning import layout, pool_firmware, region_state, stored_rest_formats
 
 _ROOT_BYTES_MAX: Final = 512 * 1024
 _NOT_INHERITED: Final = frozenset(
@@ -40,11 +39,11 @@ def prepare(files: RegionFiles, region: str, primary_region: str) -> None:
     directory = files.extension
     nested_pools.check_present(primary)
     nested_pools.check_present(directory)
-    pool = data_directory.pool_settings(primary)
+    pool = pool_files.pool_settings(primary)
     node = node_settings.agent(primary, 0)
     if node.store_member is None:
-        raise data_directory.DirectoryRefused("a pool with an external store cannot be extended")
-    if not data_directory.is_pool(directory):
+        raise pool_files.DirectoryRefused("a pool with an external store cannot be extended")
+    if not pool_files.is_pool(directory):
         for interrupted in directory.parent.glob(f".{directory.name}.new-*"):
             shutil.rmtree(interrupted)
         new = layout.NewPool(
@@ -79,7 +78,7 @@ def prepare(files: RegionFiles, region: str, primary_region: str) -> None:
 
 
 def _inherit(primary: Path, extension: Path, index: int) -> None:
-    node = data_directory.node_directory(extension, index)
+    node = pool_files.node_directory(extension, index)
     theirs = node_settings.partition(primary, index)
     own = node_settings.partition(extension, index)
     assert own.tokens and own.rest and theirs.tokens and theirs.rest
@@ -117,7 +116,7 @@ def main() -> None:
         sys.exit(f"{files.extension}: the pool is already running")
     try:
         prepare(files, arguments.region, arguments.primary_region)
-    except (OSError, ValueError, data_directory.DirectoryRefused) as error:
+    except (OSError, ValueError, pool_files.DirectoryRefused) as error:
         sys.exit(str(error))
     command = interpreter.module_command("hsm_pool.node.supervisor", "--data-dir", str(files.extension))
     os.execv(command[0], command)  # noqa: S606

@@ -1,4 +1,4 @@
-"""Gives each pool the network rules of its Managed HSM. See :mod:`hsm_pool.common.firewall`."""
+"""Gives each pool the network rules of its Managed HSM. See :mod:`hsm_pool.common.azure.firewall`."""
 
 from __future__ import annotations
 
@@ -7,11 +7,12 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from hsm_pool.client.data_directory import ADMISSION_POLICY
 from hsm_pool.cloud.resource_manager import state
-from hsm_pool.cloud.supervisor_wait import await_supervisor
-from hsm_pool.common import firewall, spare_files
-from hsm_pool.common.firewall import Firewall
+from hsm_pool.cloud.resource_manager.supervisor_wait import await_supervisor
+from hsm_pool.common.azure import firewall
+from hsm_pool.common.azure.firewall import Firewall
+from hsm_pool.common.files import spare_files
+from hsm_pool.data_directory.pool_files import ADMISSION_POLICY
 
 _FILE: Final = Path(ADMISSION_POLICY).with_name(firewall.FILE)
 

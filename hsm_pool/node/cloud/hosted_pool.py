@@ -1,6 +1,6 @@
 """Starts the pool for a Managed HSM that was created through the simulated Azure Resource Manager.
 
-Run it as ``python -m hsm_pool.node.hosted_pool --first-pool D --name NAME``. D is the data directory of the
+Run ``python -m hsm_pool.node.cloud.hosted_pool --first-pool D --name NAME``. D is the data directory of the
 pool that ``mhsm up`` started, and NAME is the name of the Managed HSM. The process provisions the Managed
 HSM's pool if it is new, and then becomes that pool's supervisor.
 """
@@ -14,14 +14,19 @@ import sys
 from pathlib import Path
 
 from hsm_pool import limits
-from hsm_pool.client import data_directory, development_client, nested_pools, node_settings
-from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.cloud.resource_manager import state
-from hsm_pool.common import interpreter
+from hsm_pool.common.process import interpreter
+from hsm_pool.data_directory import (
+    cloud_settings,
+    development_client,
+    nested_pools,
+    node_settings,
+    pool_files,
+)
+from hsm_pool.node.cloud import cloud_certificates, firewall_files, policy_copies
 from hsm_pool.node.etcd import etcd_binary
-from hsm_pool.node.provisioning import cloud_certificates, layout, stored_rest_formats
-from hsm_pool.node.supervision import firewall_files, policy_copies
-from hsm_pool.node.supervision.process_facts import supervisor_process_id
+from hsm_pool.node.process_control.process_facts import supervisor_process_id
+from hsm_pool.node.provisioning import layout, stored_rest_formats
 
 
 def provision(first_pool: Path, directory: Path, hsm: state.ManagedHsm) -> None:
@@ -33,7 +38,7 @@ def provision(first_pool: Path, directory: Path, hsm: state.ManagedHsm) -> None:
     """
     for interrupted in directory.parent.glob(f".{directory.name}.new-*"):
         shutil.rmtree(interrupted)
-    pool = data_directory.pool_settings(first_pool)
+    pool = pool_files.pool_settings(first_pool)
     member = node_settings.agent(first_pool, 0).store_member
     administrators = tuple(dict.fromkeys(object_id.lower() for object_id in hsm.administrators))
     development = development_client.object_id(pool["pool_id"], development_client.NAME)
@@ -68,7 +73,7 @@ def main() -> None:
         if supervisor_process_id(directory) is not None:
             sys.exit(f"{directory}: the pool is already running")
         nested_pools.check_present(directory)
-        if not data_directory.is_pool(directory):
+        if not pool_files.is_pool(directory):
             provision(first_pool, directory, hsm)
         nested_pools.record(directory)
         cloud_settings.store(directory, cloud_settings.CloudSettings(name=hsm.name, hosted=True))
@@ -79,7 +84,7 @@ def main() -> None:
     except (
         OSError,
         state.StateUnreadable,
-        data_directory.DirectoryRefused,
+        pool_files.DirectoryRefused,
         etcd_binary.EtcdUnusable,
     ) as error:
         sys.exit(f"{arguments.name}: {error}")

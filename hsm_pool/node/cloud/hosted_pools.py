@@ -10,14 +10,15 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.client import nested_pools, node_settings, region_files
-from hsm_pool.client.data_directory import DirectoryRefused, node_directory
-from hsm_pool.cloud import routes
-from hsm_pool.common.cloud_identity import PURGE_PROTECTION_FILE
+from hsm_pool.client import region_files
+from hsm_pool.cloud.routing import routes
+from hsm_pool.common.azure.cloud_identity import PURGE_PROTECTION_FILE
+from hsm_pool.data_directory import nested_pools, node_settings
+from hsm_pool.data_directory.pool_files import DirectoryRefused, node_directory
 from hsm_pool.limits import PARTITIONS
+from hsm_pool.node.process_control import partition_states
+from hsm_pool.node.process_control.processes import Child
 from hsm_pool.node.provisioning import ports
-from hsm_pool.node.supervision import partition_states
-from hsm_pool.node.supervision.processes import Child
 
 BACKOFF_SECONDS: Final = (0.1, 5.0)
 _STOP_SECONDS: Final = 40.0

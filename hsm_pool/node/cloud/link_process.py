@@ -16,8 +16,9 @@ import grpc
 from hsm_pool.client.region_files import Observation, RegionFiles
 from hsm_pool.client.region_pair import observation
 from hsm_pool.cloud.region_link import LinkFailed, RegionLink
-from hsm_pool.common import inner_channels, logs
-from hsm_pool.common.atomic_write import remove_temporary_files, write_atomically
+from hsm_pool.common import logs
+from hsm_pool.common.files.atomic_write import remove_temporary_files, write_atomically
+from hsm_pool.common.network import inner_channels
 from hsm_pool.common.settings import Identity
 from mhsm.region.v1 import region_pb2, region_pb2_grpc
 

@@ -15,23 +15,25 @@ from pathlib import Path
 from typing import Any, Literal
 
 from hsm_pool import limits
-from hsm_pool.client.proxy_settings import ProxySettings
+from hsm_pool.client.azure.proxy_settings import ProxySettings
 from hsm_pool.client.region_files import RegionFiles
-from hsm_pool.cloud import routes
-from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.cloud.resource_manager import state
 from hsm_pool.cloud.resource_manager.fields import DEFAULT_LOCATION
-from hsm_pool.common import azure_hosts, compat_rules, interpreter, logs
+from hsm_pool.cloud.routing import routes
+from hsm_pool.common import logs
 from hsm_pool.common import settings as settings_module
-from hsm_pool.common.atomic_write import write_atomically
-from hsm_pool.common.firewall import Firewall
+from hsm_pool.common.azure import azure_hosts, compat_rules
+from hsm_pool.common.azure.firewall import Firewall
+from hsm_pool.common.files.atomic_write import write_atomically
 from hsm_pool.common.guids import GUID
+from hsm_pool.common.process import interpreter
 from hsm_pool.common.settings import PartitionSettings, TokenIssuerSettings
-from hsm_pool.identity.issuer_files import tenant_id_of
-from hsm_pool.node.provisioning import cloud_certificates, ports
-from hsm_pool.node.supervision.extension import Extension
-from hsm_pool.node.supervision.firewall_files import FirewallFiles
-from hsm_pool.node.supervision.hosted_pools import (
+from hsm_pool.data_directory import cloud_settings
+from hsm_pool.data_directory.issuer_files import tenant_id_of
+from hsm_pool.node.cloud import cloud_certificates
+from hsm_pool.node.cloud.extension import Extension
+from hsm_pool.node.cloud.firewall_files import FirewallFiles
+from hsm_pool.node.cloud.hosted_pools import (
     BACKOFF_SECONDS,
     HostedPool,
     Observer,
@@ -39,8 +41,9 @@ from hsm_pool.node.supervision.hosted_pools import (
     partition_ports,
     request_purge_protection,
 )
-from hsm_pool.node.supervision.policy_copies import PolicyCopies
-from hsm_pool.node.supervision.processes import Child, RunAs
+from hsm_pool.node.cloud.policy_copies import PolicyCopies
+from hsm_pool.node.process_control.processes import Child, RunAs
+from hsm_pool.node.provisioning import ports
 
 _log = logs.ProblemLogger()
 
@@ -246,7 +249,7 @@ class LocalCloud:
                     "starting", instance_id=hsm.instance_id, firewall=firewall, policy_revision=revision
                 )
             command = interpreter.module_command(
-                "hsm_pool.node.hosted_pool", f"--first-pool={self._directory}"
+                "hsm_pool.node.cloud.hosted_pool", f"--first-pool={self._directory}"
             )
             pool = self._hosted[name] = HostedPool(directory, [*command, f"--name={name}"])
         protected = bool(hsm.purge_protection) and request_purge_protection(directory)

@@ -11,19 +11,19 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from hsm_pool.client import nested_pools, node_settings
-from hsm_pool.client.data_directory import ADMISSION_POLICY, DirectoryRefused
 from hsm_pool.client.region_files import RegionFiles
-from hsm_pool.cloud import routes
-from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.cloud.documents import DocumentStore
 from hsm_pool.cloud.resource_manager import state
 from hsm_pool.cloud.resource_manager.fields import DEFAULT_LOCATION
-from hsm_pool.common import cloud_identity, firewall, spare_files
-from hsm_pool.common.atomic_write import remove_durably, write_atomically
+from hsm_pool.cloud.routing import routes
+from hsm_pool.common.azure import cloud_identity, firewall
+from hsm_pool.common.files import spare_files
+from hsm_pool.common.files.atomic_write import remove_durably, write_atomically
 from hsm_pool.common.guids import GUID
+from hsm_pool.data_directory import cloud_settings, nested_pools, node_settings
+from hsm_pool.data_directory.pool_files import ADMISSION_POLICY, DirectoryRefused
+from hsm_pool.node.cloud.extension import Extension
 from hsm_pool.node.files import inventory, table
-from hsm_pool.node.supervision.extension import Extension
 
 
 def accept(directory: Path, name: str) -> None:

@@ -7,12 +7,12 @@ from pathlib import Path
 from typing import Final
 
 from hsm_pool import limits
-from hsm_pool.client.data_directory import ADMISSION_POLICY
-from hsm_pool.cloud.supervisor_wait import await_supervisor
+from hsm_pool.cloud.resource_manager.supervisor_wait import await_supervisor
 from hsm_pool.common import logs
-from hsm_pool.common.atomic_write import write_atomically
-from hsm_pool.common.azure_policy.pool_policy import FILE, PoolPolicy
-from hsm_pool.common.regular_files import read_own_file
+from hsm_pool.common.azure.azure_policy.pool_policy import FILE, PoolPolicy
+from hsm_pool.common.files.atomic_write import write_atomically
+from hsm_pool.common.files.regular_files import read_own_file
+from hsm_pool.data_directory.pool_files import ADMISSION_POLICY
 
 _SOURCE: Final = Path("token-issuer", FILE)
 _COPY: Final = Path(ADMISSION_POLICY).with_name(FILE)

@@ -17,7 +17,7 @@ from collections.abc import Iterator, Mapping
 from enum import Enum, auto
 from typing import Final, NamedTuple, assert_never
 
-from hsm_pool.common.disk_reports import DiskReport, DiskVersion, PeerView
+from hsm_pool.common.health.disk_reports import DiskReport, DiskVersion, PeerView
 
 
 class Membership(Enum):

@@ -8,8 +8,8 @@ import subprocess
 from contextlib import suppress
 from pathlib import Path
 
-from hsm_pool.common import etcd_versions
-from hsm_pool.common.etcd_versions import Version
+from hsm_pool.common.health import etcd_versions
+from hsm_pool.common.health.etcd_versions import Version
 from hsm_pool.node.etcd import etcd_wrapper
 
 _REPOSITORY_BINARY = Path(__file__).resolve().parents[3] / ".etcd" / "etcd"

@@ -18,7 +18,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from hsm_pool.common.atomic_write import create_directories, publish
+from hsm_pool.common.files.atomic_write import create_directories, publish
 from hsm_pool.node.etcd.etcd_binary import EtcdUnusable, usable_version, user_binary
 
 _PACKAGE = "etcd-server"

@@ -16,7 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from hsm_pool.common.process_environment import ETCD_COMMAND
+from hsm_pool.common.process.process_environment import ETCD_COMMAND
 
 _ETCD_BYTES_MIN: Final = 8 * 1024 * 1024
 """A smaller file is treated as a wrapper. An etcd binary has about 20 MB."""

@@ -18,7 +18,7 @@ from google.protobuf.empty_pb2 import Empty
 from google.protobuf.message import DecodeError
 from google.protobuf.unknown_fields import UnknownFieldSet
 
-from hsm_pool.common.etcd_versions import OLDEST
+from hsm_pool.common.health.etcd_versions import OLDEST
 
 Minor = tuple[int, int]
 """A version without its patch number, such as (3, 5)."""

@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import BinaryIO, Final, TypeVar
 
 from hsm_pool.common import logs
-from hsm_pool.common.atomic_write import fsync_path
-from hsm_pool.common.threads import WorkerPool
+from hsm_pool.common.files.atomic_write import fsync_path
+from hsm_pool.common.process.threads import WorkerPool
 from hsm_pool.node.etcd.disk_rule import LogMark
 
 _T = TypeVar("_T")

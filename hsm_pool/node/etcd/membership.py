@@ -12,7 +12,8 @@ from typing import Final
 
 import grpc
 
-from hsm_pool.common import inner_channels, interpreter
+from hsm_pool.common.network import inner_channels
+from hsm_pool.common.process import interpreter
 from hsm_pool.common.settings import Identity, StoreMemberSettings
 from hsm_pool.node.etcd.disk_rule import Membership
 

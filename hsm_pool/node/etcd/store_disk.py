@@ -10,8 +10,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from hsm_pool.common import logs
-from hsm_pool.common.atomic_write import write_atomically
-from hsm_pool.common.disk_reports import DiskReport, DiskVersion, PeerView
+from hsm_pool.common.files.atomic_write import write_atomically
+from hsm_pool.common.health.disk_reports import DiskReport, DiskVersion, PeerView
 from hsm_pool.common.settings import NodeSettings
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.etcd import disk_rule, store_member

@@ -11,9 +11,9 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from hsm_pool import limits
-from hsm_pool.common import interpreter
-from hsm_pool.common.atomic_write import write_atomically
-from hsm_pool.common.etcd_versions import Version
+from hsm_pool.common.files.atomic_write import write_atomically
+from hsm_pool.common.health.etcd_versions import Version
+from hsm_pool.common.process import interpreter
 from hsm_pool.common.settings import NodeSettings, StoreMemberSettings, listened_on
 from hsm_pool.node.etcd import etcd_binary, etcd_wrapper, member_log, version_record
 

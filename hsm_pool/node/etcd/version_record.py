@@ -8,10 +8,11 @@ from __future__ import annotations
 from contextlib import suppress
 from pathlib import Path
 
-from hsm_pool.common import etcd_versions, logs
-from hsm_pool.common.atomic_write import write_atomically
-from hsm_pool.common.etcd_versions import Version
-from hsm_pool.common.regular_files import read_own_file
+from hsm_pool.common import logs
+from hsm_pool.common.files.atomic_write import write_atomically
+from hsm_pool.common.files.regular_files import read_own_file
+from hsm_pool.common.health import etcd_versions
+from hsm_pool.common.health.etcd_versions import Version
 
 _log = logs.ProblemLogger()
 _FILE = "etcd-version"

@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from hsm_pool.client import node_settings
+from hsm_pool.data_directory import node_settings
 
 Check = Callable[[BinaryIO], bool]
 

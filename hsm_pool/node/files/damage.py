@@ -9,15 +9,16 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from hsm_pool.client import nested_pools, node_settings
-from hsm_pool.client.data_directory import (
+from hsm_pool.common.azure import shared_files
+from hsm_pool.common.files import spare_files
+from hsm_pool.data_directory import nested_pools, node_settings
+from hsm_pool.data_directory.pool_files import (
     INVENTORY,
     POOL_FORMAT,
     DirectoryRefused,
     local_nodes,
     pool_settings,
 )
-from hsm_pool.common import shared_files, spare_files
 from hsm_pool.node.files import checks, inventory, table
 from hsm_pool.node.files.table import Kind, Recovery
 

@@ -13,9 +13,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, TypeGuard
 
-from hsm_pool.client import data_directory
-from hsm_pool.common.atomic_write import create_directories, write_atomically
-from hsm_pool.common.regular_files import open_regular_file, read_own_file
+from hsm_pool.common.files.atomic_write import create_directories, write_atomically
+from hsm_pool.common.files.regular_files import open_regular_file, read_own_file
+from hsm_pool.data_directory import pool_files
 from hsm_pool.node.files import table
 from hsm_pool.node.files.table import Kind, Recovery
 
@@ -28,15 +28,15 @@ _CLOUD_STATE: Final = (table.RESOURCES, table.DOCUMENTS, table.DOCUMENTS_KEY, *t
 
 def read(directory: Path) -> Entries:
     """Return no entries if the inventory is damaged, or if only an older release has run the pool."""
-    stored = data_directory.inventory_entries(directory)
+    stored = pool_files.inventory_entries(directory)
     return {name: entry for name, entry in stored.items() if _is_entry(entry, name)}
 
 
 def is_damaged(directory: Path) -> bool:
     """Return whether the inventory is readable, but :func:`read` ignores some or all of it."""
-    if not os.access(directory / data_directory.INVENTORY, os.R_OK):
+    if not os.access(directory / pool_files.INVENTORY, os.R_OK):
         return False
-    stored = data_directory.inventory_entries(directory)
+    stored = pool_files.inventory_entries(directory)
     return not stored or not all(_is_entry(entry, name) for name, entry in stored.items())
 
 
@@ -92,10 +92,8 @@ def forget(directory: Path, name: str) -> None:
 
 
 def _write(directory: Path, entries: Entries) -> None:
-    content = json.dumps(
-        {"format": data_directory.INVENTORY_FORMAT, "files": entries}, indent=1, sort_keys=True
-    )
-    write_atomically(directory / data_directory.INVENTORY, content.encode())
+    content = json.dumps({"format": pool_files.INVENTORY_FORMAT, "files": entries}, indent=1, sort_keys=True)
+    write_atomically(directory / pool_files.INVENTORY, content.encode())
 
 
 def is_complete(path: Path, kind: Kind) -> bool:

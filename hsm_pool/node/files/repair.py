@@ -10,16 +10,17 @@ from typing import Final
 
 from cryptography import x509
 
-from hsm_pool.client import nested_pools, region_files
-from hsm_pool.client.data_directory import PLATFORM_ROOT, DirectoryRefused, local_nodes, pool_settings
-from hsm_pool.cloud import settings as cloud_settings
-from hsm_pool.common import logs, region, spare_files
-from hsm_pool.common.atomic_write import create_directories, remove_durably, write_atomically
+from hsm_pool.client import region_files
+from hsm_pool.common import logs
+from hsm_pool.common.azure import region
+from hsm_pool.common.files import spare_files
+from hsm_pool.common.files.atomic_write import create_directories, remove_durably, write_atomically
+from hsm_pool.data_directory import cloud_settings, nested_pools
+from hsm_pool.data_directory.pool_files import PLATFORM_ROOT, DirectoryRefused, local_nodes, pool_settings
 from hsm_pool.node.files import damage, inventory, table
 from hsm_pool.node.files.table import Recovery
-from hsm_pool.node.provisioning import server_certificates
+from hsm_pool.node.provisioning import region_state, server_certificates
 from hsm_pool.node.provisioning.pki import Authority
-from hsm_pool.node.supervision import region_state
 
 _log = logs.ProblemLogger()
 _IDENTITIES: Final = {

@@ -14,10 +14,11 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Final, Literal, NamedTuple
 
-from hsm_pool.client import node_settings
-from hsm_pool.client.data_directory import ADMISSION_POLICY, INVENTORY, OWNER_ROOT, PLATFORM_ROOT
-from hsm_pool.client.nested_pools import RECORDS
-from hsm_pool.common import shared_files, spare_files
+from hsm_pool.common.azure import shared_files
+from hsm_pool.common.files import spare_files
+from hsm_pool.data_directory import node_settings
+from hsm_pool.data_directory.nested_pools import RECORDS
+from hsm_pool.data_directory.pool_files import ADMISSION_POLICY, INVENTORY, OWNER_ROOT, PLATFORM_ROOT
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.files import checks
 

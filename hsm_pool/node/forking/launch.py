@@ -16,7 +16,7 @@ _DESCRIPTORS_MAX: Final = 16
 
 class Launch(NamedTuple):
     command: Sequence[str]
-    """A result of :func:`hsm_pool.common.interpreter.module_command`."""
+    """A result of :func:`hsm_pool.common.process.interpreter.module_command`."""
     environment: Mapping[str, str]
     user_id: int | None = None
     capabilities: Sequence[str] = ()

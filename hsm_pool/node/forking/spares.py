@@ -14,7 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import IO, Final, NoReturn
 
-from hsm_pool.common import interpreter
+from hsm_pool.common.process import interpreter
 from hsm_pool.node.forking import launch, process_setup
 from hsm_pool.node.forking.launch import Launch
 from hsm_pool.node.forking.loaded_code import LoadedCode

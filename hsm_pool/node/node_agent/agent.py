@@ -16,21 +16,22 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from hsm_pool.common import interpreter, logs, process_environment
-from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common import logs
+from hsm_pool.common.files.atomic_write import write_atomically
+from hsm_pool.common.process import interpreter, process_environment
 from hsm_pool.common.settings import REST_SOCKET, NodeSettings, StoreMemberSettings
 from hsm_pool.errors import FirmwareRefused
 from hsm_pool.node.etcd import disk_rule, store_member
 from hsm_pool.node.etcd.store_disk import StoreDisk
 from hsm_pool.node.forking.spares import Spare
-from hsm_pool.node.supervision import ownership
-from hsm_pool.node.supervision import partition_admission as admission
-from hsm_pool.node.supervision.disk_watch import DiskWatch, query_membership
-from hsm_pool.node.supervision.exit_notice import ExitNotices, incarnation, partition_is_dead
-from hsm_pool.node.supervision.ownership import NodeUsers
-from hsm_pool.node.supervision.partition_admission import AdmissionWatch
-from hsm_pool.node.supervision.processes import Child, SignalPipe, next_wait_seconds
-from hsm_pool.node.supervision.renewal import RestartPolicy
+from hsm_pool.node.node_agent import partition_admission as admission
+from hsm_pool.node.node_agent.disk_watch import DiskWatch, query_membership
+from hsm_pool.node.node_agent.exit_notice import ExitNotices, incarnation, partition_is_dead
+from hsm_pool.node.node_agent.partition_admission import AdmissionWatch
+from hsm_pool.node.node_agent.renewal import RestartPolicy
+from hsm_pool.node.process_control import ownership
+from hsm_pool.node.process_control.ownership import NodeUsers
+from hsm_pool.node.process_control.processes import Child, SignalPipe, next_wait_seconds
 from hsm_pool.partition.firmware.failures import Failure
 from hsm_pool.partition.firmware.locations import node_directory
 from hsm_pool.partition.firmware.slots import INSTALLED, Slots

@@ -11,15 +11,17 @@ from typing import Final
 
 import grpc
 
-from hsm_pool.common import inner_channels, logs, process_environment
-from hsm_pool.common.disk_reports import DiskReport, DiskVersion, PeerView
+from hsm_pool.common import logs
+from hsm_pool.common.health.disk_reports import DiskReport, DiskVersion, PeerView
+from hsm_pool.common.network import inner_channels
+from hsm_pool.common.process import process_environment
+from hsm_pool.common.process.threads import WorkerPool
 from hsm_pool.common.settings import NodeSettings, StoreMemberSettings
-from hsm_pool.common.threads import WorkerPool
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.etcd import disk_rule, membership, store_member
 from hsm_pool.node.etcd.disk_rule import Membership
 from hsm_pool.node.etcd.store_disk import StoreDisk
-from hsm_pool.node.supervision import processes
+from hsm_pool.node.process_control import processes
 from mhsm.node.v1 import node_pb2, node_pb2_grpc
 
 _log = logs.ProblemLogger()

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import grpc
 
-from hsm_pool.common import inner_channels
+from hsm_pool.common.network import inner_channels
+from hsm_pool.common.process.threads import try_start
 from hsm_pool.common.settings import NodeSettings
-from hsm_pool.common.threads import try_start
 from mhsm.node.v1 import node_pb2, node_pb2_grpc
 
 _CALL_SECONDS = 1.0

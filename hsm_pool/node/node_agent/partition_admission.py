@@ -21,15 +21,16 @@ from pathlib import Path
 
 import grpc
 
-from hsm_pool.common import inner_channels, logs
-from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common import logs
+from hsm_pool.common.files.atomic_write import write_atomically
+from hsm_pool.common.network import inner_channels
 from hsm_pool.common.settings import NodeSettings
 from hsm_pool.errors import FirmwareRefused
 from hsm_pool.node.etcd import store_disk
 from hsm_pool.node.etcd.disk_rule import Membership
-from hsm_pool.node.supervision import ownership
-from hsm_pool.node.supervision.exit_notice import incarnation, read_incarnation
-from hsm_pool.node.supervision.ownership import NodeUsers
+from hsm_pool.node.node_agent.exit_notice import incarnation, read_incarnation
+from hsm_pool.node.process_control import ownership
+from hsm_pool.node.process_control.ownership import NodeUsers
 from hsm_pool.partition.firmware.locations import node_directory
 from hsm_pool.partition.firmware.slots import Slots
 from mhsm.node.v1 import node_pb2, node_pb2_grpc

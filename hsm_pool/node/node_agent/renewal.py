@@ -20,7 +20,7 @@ from hsm_pool.common import logs
 from hsm_pool.common.settings import NodeSettings
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.etcd.store_member import other_members_listen
-from hsm_pool.node.supervision.processes import Child
+from hsm_pool.node.process_control.processes import Child
 from hsm_pool.partition.sandbox.confinement import HeldFiles
 
 _log = logs.ProblemLogger()

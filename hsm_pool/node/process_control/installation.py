@@ -18,9 +18,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.common import interpreter, process_environment
+from hsm_pool.common.process import interpreter, process_environment
 from hsm_pool.node.etcd import etcd_wrapper
-from hsm_pool.node.supervision import trial_import
+from hsm_pool.node.process_control import trial_import
 from hsm_pool.partition.sandbox import confinement, landlock
 
 _NATIVE_MODULES: Final = ("_bz2", "_decimal", "_hashlib", "_lzma", "_ssl", "_uuid", "zlib")

@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from hsm_pool.common.regular_files import open_own_file
+from hsm_pool.common.files.regular_files import open_own_file
 
 _PATTERNS: Final = ("supervisor.log", "*/*.log", "nodes/*/logs/*.log")
 _READ_BYTES_MAX: Final = 256 * 1024

@@ -11,8 +11,8 @@ import os
 from dataclasses import dataclass
 from pathlib import Path
 
-from hsm_pool.common.regular_files import set_directory_owner, set_file_owner
-from hsm_pool.node.supervision.processes import RunAs
+from hsm_pool.common.files.regular_files import set_directory_owner, set_file_owner
+from hsm_pool.node.process_control.processes import RunAs
 
 CAPABILITIES = ("chown", "kill", "setgid", "setuid")
 """The capabilities that an agent needs to start and stop its children and to give them new directories."""

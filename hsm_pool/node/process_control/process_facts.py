@@ -20,8 +20,8 @@ from hsm_pool.client.connection import (
     is_locked,
     load_connection,
 )
-from hsm_pool.node.supervision import pidfd
-from hsm_pool.node.supervision.processes import HIDDEN, state_of
+from hsm_pool.node.process_control import pidfd
+from hsm_pool.node.process_control.processes import HIDDEN, state_of
 
 _KINDS = {
     "supervisor": "supervisor",

@@ -14,10 +14,11 @@ from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from hsm_pool.common import logs, process_environment
-from hsm_pool.common.regular_files import open_own_file
+from hsm_pool.common import logs
+from hsm_pool.common.files.regular_files import open_own_file
+from hsm_pool.common.process import process_environment
 from hsm_pool.common.settings import REST_SOCKET
-from hsm_pool.node.supervision import pidfd
+from hsm_pool.node.process_control import pidfd
 
 if TYPE_CHECKING:
     from hsm_pool.node.forking.spares import Spare

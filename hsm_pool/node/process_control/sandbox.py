@@ -20,9 +20,9 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from hsm_pool.common import interpreter
-from hsm_pool.node.supervision import installation
-from hsm_pool.node.supervision.processes import RunAs, minimal_environment, with_parent_death_signal
+from hsm_pool.common.process import interpreter
+from hsm_pool.node.process_control import installation
+from hsm_pool.node.process_control.processes import RunAs, minimal_environment, with_parent_death_signal
 from hsm_pool.partition.sandbox import confinement
 
 _PACKAGES = ("fabric_controller", "mhsm")

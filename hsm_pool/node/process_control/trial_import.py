@@ -1,6 +1,6 @@
 """Imports the pool's code outside any sandbox, which caches its bytecode and shows which files it loads.
 
-``python -m hsm_pool.node.supervision.trial_import NAME...`` imports these modules and all their submodules,
+``python -m hsm_pool.node.process_control.trial_import NAME...`` imports these modules and their submodules,
 and prints the paths of the loaded code as a JSON array.
 """
 
@@ -20,7 +20,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.common import interpreter, process_environment
+from hsm_pool.common.process import interpreter, process_environment
 
 PARTITION_CODE: Final = ("hsm_pool.partition", "hsm_pool.common", "security_domain")
 OTHER_CODE: Final = ("hsm_pool.node", "hsm_pool.identity", "hsm_pool.cloud", "fabric_controller")

@@ -20,16 +20,16 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from hsm_pool.client.data_directory import node_directory
-from hsm_pool.client.node_settings import PARTITION_FILE
-from hsm_pool.common import interpreter
-from hsm_pool.common.process_environment import disabled_measures
-from hsm_pool.common.regular_files import set_directory_owner, set_file_owner
+from hsm_pool.common.files.regular_files import set_directory_owner, set_file_owner
+from hsm_pool.common.process import interpreter
+from hsm_pool.common.process.process_environment import disabled_measures
 from hsm_pool.common.settings import PartitionSettings
-from hsm_pool.node.supervision import installation, ownership
-from hsm_pool.node.supervision.bind_mounts import PathNotReachable, expose_paths
-from hsm_pool.node.supervision.ownership import NodeUsers
-from hsm_pool.node.supervision.processes import RunAs, with_parent_death_signal
+from hsm_pool.data_directory.node_settings import PARTITION_FILE
+from hsm_pool.data_directory.pool_files import node_directory
+from hsm_pool.node.process_control import installation, ownership
+from hsm_pool.node.process_control.bind_mounts import PathNotReachable, expose_paths
+from hsm_pool.node.process_control.ownership import NodeUsers
+from hsm_pool.node.process_control.processes import RunAs, with_parent_death_signal
 
 _SEARCHABLE = 0o711
 _PRIVATE = 0o700

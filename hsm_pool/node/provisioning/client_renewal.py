@@ -17,9 +17,9 @@ from typing import Final
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
-from hsm_pool.client.data_directory import pool_settings
-from hsm_pool.common.atomic_write import write_atomically
-from hsm_pool.common.regular_files import read_own_file
+from hsm_pool.common.files.atomic_write import write_atomically
+from hsm_pool.common.files.regular_files import read_own_file
+from hsm_pool.data_directory.pool_files import pool_settings
 from hsm_pool.node.provisioning.pki import SHORT_VALIDITY, Authority
 
 _FILE_BYTES_MAX: Final = 64 * 1024

@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from hsm_pool import limits
-from hsm_pool.common import keepalive
+from hsm_pool.common.network import keepalive
 from hsm_pool.common.settings import is_address
 
 _AUTHORITY: Final = "localhost"

@@ -14,20 +14,9 @@ from typing import Any, Literal
 from joserfc.jwk import ECKey
 
 from hsm_pool import limits
-from hsm_pool.client import development_client
-from hsm_pool.client.data_directory import (
-    ADMISSION_POLICY,
-    MACHINE_FORMAT,
-    OWNER_ROOT,
-    PLATFORM_ROOT,
-    POOL_FORMAT,
-    DirectoryRefused,
-)
-from hsm_pool.client.development_client import object_id
-from hsm_pool.client.node_settings import AGENT_FILE, PARTITION_FILE
-from hsm_pool.common import development_authority, region, rest_formats, shared_files
 from hsm_pool.common import settings as settings_module
-from hsm_pool.common.regular_files import read_own_file
+from hsm_pool.common.azure import development_authority, region, rest_formats, shared_files
+from hsm_pool.common.files.regular_files import read_own_file
 from hsm_pool.common.settings import (
     AttestationAuthority,
     FirmwareSettings,
@@ -45,7 +34,18 @@ from hsm_pool.common.settings import (
     TokenSettings,
     TraceSettings,
 )
-from hsm_pool.identity.issuer_files import ATTESTATION_KEY, KEYS_PATH, SIGNING_KEY, new_key
+from hsm_pool.data_directory import development_client
+from hsm_pool.data_directory.development_client import object_id
+from hsm_pool.data_directory.issuer_files import ATTESTATION_KEY, KEYS_PATH, SIGNING_KEY, new_key
+from hsm_pool.data_directory.node_settings import AGENT_FILE, PARTITION_FILE
+from hsm_pool.data_directory.pool_files import (
+    ADMISSION_POLICY,
+    MACHINE_FORMAT,
+    OWNER_ROOT,
+    PLATFORM_ROOT,
+    POOL_FORMAT,
+    DirectoryRefused,
+)
 from hsm_pool.identity.issuer_key_cache import POOL_FIELD, KeyCache, KeySource
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.provisioning import new_directory, pool_firmware

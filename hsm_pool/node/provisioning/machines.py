@@ -6,10 +6,10 @@ import re
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
-from hsm_pool.client import development_client
 from hsm_pool.client.connection import CONNECTION_FORMAT
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.common.settings import ISSUER_TENANT, PartitionSettings, is_address
+from hsm_pool.data_directory import development_client
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.provisioning.grpc_settings import grpc_settings
 

@@ -11,9 +11,9 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.client.data_directory import DirectoryRefused, is_pool
-from hsm_pool.common.atomic_write import create_directories, fsync_path, publish
-from hsm_pool.common.file_locks import try_lock
+from hsm_pool.common.files.atomic_write import create_directories, fsync_path, publish
+from hsm_pool.common.files.file_locks import try_lock
+from hsm_pool.data_directory.pool_files import DirectoryRefused, is_pool
 
 _BUILDING: Final = ".mhsm-building"
 BUILT: Final = ".mhsm-built"

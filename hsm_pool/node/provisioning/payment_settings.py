@@ -10,10 +10,10 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
 
-from hsm_pool.client import node_settings
-from hsm_pool.client.data_directory import pool_settings
-from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.files.atomic_write import write_atomically
 from hsm_pool.common.settings import PAYMENT_HOST, PaymentSettings
+from hsm_pool.data_directory import node_settings
+from hsm_pool.data_directory.pool_files import pool_settings
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.provisioning import port_reservations, ports
 from hsm_pool.node.provisioning.pki import SHORT_VALIDITY, Authority

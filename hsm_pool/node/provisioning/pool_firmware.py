@@ -11,9 +11,9 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.client import node_settings
-from hsm_pool.client.data_directory import ADMISSION_POLICY, DirectoryRefused
-from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.files.atomic_write import write_atomically
+from hsm_pool.data_directory import node_settings
+from hsm_pool.data_directory.pool_files import ADMISSION_POLICY, DirectoryRefused
 from hsm_pool.errors import FirmwareRefused
 from hsm_pool.partition.firmware import canary, locations
 from hsm_pool.partition.firmware.failures import Failure

@@ -19,8 +19,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.common.atomic_write import write_atomically
-from hsm_pool.common.regular_files import read_own_file
+from hsm_pool.common.files.atomic_write import write_atomically
+from hsm_pool.common.files.regular_files import read_own_file
 from hsm_pool.node.provisioning import new_directory
 
 PARENT = Path("/var/tmp")  # noqa: S108 - _lock checks the owner and mode of the directory in it

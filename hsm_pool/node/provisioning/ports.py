@@ -9,12 +9,11 @@ from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from hsm_pool.client import data_directory, node_settings
-from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.common import settings as settings_module
-from hsm_pool.common.atomic_write import write_atomically
-from hsm_pool.common.regular_files import read_own_file
+from hsm_pool.common.files.atomic_write import write_atomically
+from hsm_pool.common.files.regular_files import read_own_file
 from hsm_pool.common.settings import PartitionSettings, TokenIssuerSettings, listened_on
+from hsm_pool.data_directory import cloud_settings, node_settings, pool_files
 from hsm_pool.node.provisioning import port_reservations
 
 REST_PORT_FILE = "rest-port"
@@ -115,7 +114,7 @@ def reserve_stored(directory: Path) -> None:
 
 def has_shared_port(directory: Path) -> bool:
     """Return whether the partitions share one REST port, as they do on one machine with the REST API."""
-    if data_directory.pool_settings(directory)["format"] != data_directory.POOL_FORMAT:
+    if pool_files.pool_settings(directory)["format"] != pool_files.POOL_FORMAT:
         return False
     return bool(node_settings.partition(directory, 0).rest)
 
@@ -138,7 +137,7 @@ def rest_port(directory: Path) -> int | None:
             raise
         port = -1
     if not 0 <= port <= PORT_MAX:
-        raise data_directory.DirectoryRefused(f"{file} must contain a port number")
+        raise pool_files.DirectoryRefused(f"{file} must contain a port number")
     return None if not port or port in own_ports(directory) else port
 
 

@@ -7,10 +7,11 @@ import shutil
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.client.data_directory import ADMISSION_POLICY, OWNER_ROOT, PLATFORM_ROOT
-from hsm_pool.common import firewall, region, spare_files
-from hsm_pool.common.atomic_write import remove_durably, write_atomically
-from hsm_pool.common.azure_policy import pool_policy
+from hsm_pool.common.azure import firewall, region
+from hsm_pool.common.azure.azure_policy import pool_policy
+from hsm_pool.common.files import spare_files
+from hsm_pool.common.files.atomic_write import remove_durably, write_atomically
+from hsm_pool.data_directory.pool_files import ADMISSION_POLICY, OWNER_ROOT, PLATFORM_ROOT
 
 _POLICIES: Final = Path(ADMISSION_POLICY).parent
 REGION_FILE: Final = _POLICIES / region.FILE

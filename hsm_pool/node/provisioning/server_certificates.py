@@ -13,8 +13,8 @@ from typing import Final
 
 from cryptography import x509
 
-from hsm_pool.client.data_directory import node_directory
-from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.files.atomic_write import write_atomically
+from hsm_pool.data_directory.pool_files import node_directory
 from hsm_pool.node.provisioning.pki import SHORT_VALIDITY, Authority
 
 VAULT_HOSTS: Final = "*.vault.localhost"

@@ -11,10 +11,10 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final
 
-from hsm_pool.client import node_settings
-from hsm_pool.client.data_directory import local_nodes, pool_settings
-from hsm_pool.client.node_settings import Content
 from hsm_pool.common.settings import FirmwareSettings
+from hsm_pool.data_directory import node_settings
+from hsm_pool.data_directory.node_settings import Content
+from hsm_pool.data_directory.pool_files import local_nodes, pool_settings
 from hsm_pool.identity.issuer_key_cache import POOL_FIELD
 from hsm_pool.node.provisioning.layout import ExternalIssuer, NewPool
 from hsm_pool.node.provisioning.pool_firmware import ROOT_FILE

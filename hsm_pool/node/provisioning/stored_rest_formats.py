@@ -1,11 +1,11 @@
-"""Reads and changes the option of :mod:`hsm_pool.common.rest_formats` for the nodes in a data directory."""
+"""Reads and changes the option of ``common.azure.rest_formats`` for the nodes in a data directory."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
-from hsm_pool.common import rest_formats
-from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.azure import rest_formats
+from hsm_pool.common.files.atomic_write import write_atomically
 
 
 def _files(directory: Path) -> list[Path]:

@@ -7,7 +7,7 @@ own supervisor and one node.
 
 from __future__ import annotations
 
-from hsm_pool.common import fast_imports
+from hsm_pool.common.process import fast_imports
 
 # isort: split
 
@@ -21,17 +21,17 @@ from pathlib import Path
 
 from hsm_pool.client import region_files
 from hsm_pool.client.connection import SUPERVISOR_LOCK
-from hsm_pool.client.data_directory import DirectoryRefused, record_version
 from hsm_pool.common import logs
-from hsm_pool.common.atomic_write import remove_durably
+from hsm_pool.common.files.atomic_write import remove_durably
+from hsm_pool.data_directory.pool_files import DirectoryRefused, record_version
 from hsm_pool.node.files import inventory
 from hsm_pool.node.forking.spares import Spare
-from hsm_pool.node.supervision import region_state
-from hsm_pool.node.supervision.processes import SignalPipe, drop_relative_import_paths, rotate_log_if_full
-from hsm_pool.node.supervisor_jobs import connection_file
-from hsm_pool.node.supervisor_jobs.file_maintenance import FileMaintenance
-from hsm_pool.node.supervisor_jobs.pool_processes import PoolProcesses
-from hsm_pool.node.supervisor_jobs.preparation import PreparedPool, prepare
+from hsm_pool.node.process_control.processes import SignalPipe, drop_relative_import_paths, rotate_log_if_full
+from hsm_pool.node.provisioning import region_state
+from hsm_pool.node.supervisor import connection_file
+from hsm_pool.node.supervisor.file_maintenance import FileMaintenance
+from hsm_pool.node.supervisor.pool_processes import PoolProcesses
+from hsm_pool.node.supervisor.preparation import PreparedPool, prepare
 
 fast_imports.finish_imports()
 

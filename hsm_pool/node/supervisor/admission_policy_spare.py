@@ -6,9 +6,9 @@ from contextlib import suppress
 from pathlib import Path
 
 from hsm_pool import limits
-from hsm_pool.client.data_directory import ADMISSION_POLICY
-from hsm_pool.common import spare_files
-from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.files import spare_files
+from hsm_pool.common.files.atomic_write import write_atomically
+from hsm_pool.data_directory.pool_files import ADMISSION_POLICY
 
 
 class AdmissionPolicySpare:

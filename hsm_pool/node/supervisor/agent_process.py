@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from hsm_pool.common import logs
-from hsm_pool.node.supervision.processes import Child
+from hsm_pool.node.process_control.processes import Child
 
 _LINE_BYTES_MAX = 64 * 1024
 _MEASURES_MAX = 32

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from hsm_pool.client import node_settings
-from hsm_pool.client.data_directory import node_directory
-from hsm_pool.common import interpreter, logs
+from hsm_pool.common import logs
+from hsm_pool.common.process import interpreter
+from hsm_pool.data_directory import node_settings
+from hsm_pool.data_directory.pool_files import node_directory
 from hsm_pool.identity.issuer_key_cache import KeyCache
-from hsm_pool.node.supervision.processes import Child, RunAs
-from hsm_pool.node.supervision.sandbox import NoSandbox, wrap_in_sandbox
-from hsm_pool.node.supervisor_jobs.agent_process import AgentProcess
-from hsm_pool.node.supervisor_jobs.controller_process import ControllerProcess
-from hsm_pool.node.supervisor_jobs.preparation import PreparedPool
+from hsm_pool.node.process_control.processes import Child, RunAs
+from hsm_pool.node.process_control.sandbox import NoSandbox, wrap_in_sandbox
+from hsm_pool.node.supervisor.agent_process import AgentProcess
+from hsm_pool.node.supervisor.controller_process import ControllerProcess
+from hsm_pool.node.supervisor.preparation import PreparedPool
 
 _BACKOFF_SECONDS = (0.1, 5.0)
 
@@ -59,7 +60,7 @@ def create_cloud_process(pool: PreparedPool) -> Child | None:
     if pool.issuer is None:
         return None
     file = pool.issuer.settings_file
-    command = interpreter.module_command("hsm_pool.identity.issuer", "--settings", str(file))
+    command = interpreter.module_command("hsm_pool.cloud.process.server", "--settings", str(file))
     for partition in pool.endpoints():
         if partition["token_endpoint"]:
             command += ["--partition", partition["token_endpoint"]]

@@ -6,19 +6,19 @@ import json
 import os
 from typing import Any
 
-from hsm_pool.client import development_client
 from hsm_pool.client.connection import CONNECTION_FORMAT
-from hsm_pool.client.data_directory import POOL_FORMAT
-from hsm_pool.common import process_environment
-from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.files.atomic_write import write_atomically
+from hsm_pool.common.process import process_environment
 from hsm_pool.common.settings import ISSUER_TENANT, PAYMENT_HOST, PartitionSettings
+from hsm_pool.data_directory import development_client
+from hsm_pool.data_directory.pool_files import POOL_FORMAT
+from hsm_pool.node.provisioning import region_state
 from hsm_pool.node.provisioning.grpc_settings import grpc_settings, single_port_settings
 from hsm_pool.node.provisioning.machines import ISSUER_URLS, Machines
-from hsm_pool.node.supervision import region_state
-from hsm_pool.node.supervisor_jobs.agent_process import AgentProcess
-from hsm_pool.node.supervisor_jobs.controller_process import ControllerProcess
-from hsm_pool.node.supervisor_jobs.pool_processes import PoolProcesses
-from hsm_pool.node.supervisor_jobs.preparation import PreparedPool
+from hsm_pool.node.supervisor.agent_process import AgentProcess
+from hsm_pool.node.supervisor.controller_process import ControllerProcess
+from hsm_pool.node.supervisor.pool_processes import PoolProcesses
+from hsm_pool.node.supervisor.preparation import PreparedPool
 
 
 def write(pool: PreparedPool, processes: PoolProcesses) -> bool:

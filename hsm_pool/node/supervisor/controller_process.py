@@ -5,8 +5,8 @@ from __future__ import annotations
 import signal
 import time
 
-from hsm_pool.node.supervision.processes import Child
-from hsm_pool.node.supervision.sandbox import await_sandbox
+from hsm_pool.node.process_control.processes import Child
+from hsm_pool.node.process_control.sandbox import await_sandbox
 from hsm_pool.partition.sandbox.confinement import HeldFiles
 from hsm_pool.partition.sandbox.landlock import RESOLVER_FILES
 

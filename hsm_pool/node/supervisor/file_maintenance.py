@@ -7,8 +7,8 @@ from pathlib import Path
 
 from hsm_pool.common import logs
 from hsm_pool.node.files import inventory, table
-from hsm_pool.node.supervision import firmware_renewal
-from hsm_pool.node.supervision.admission_policy_spare import AdmissionPolicySpare
+from hsm_pool.node.supervisor import firmware_renewal
+from hsm_pool.node.supervisor.admission_policy_spare import AdmissionPolicySpare
 
 _INVENTORY_SECONDS = 5.0
 _RENEWAL_CHECK_SECONDS = 5.0

@@ -10,8 +10,8 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.client.data_directory import ADMISSION_POLICY
-from hsm_pool.common import interpreter
+from hsm_pool.common.process import interpreter
+from hsm_pool.data_directory.pool_files import ADMISSION_POLICY
 from hsm_pool.partition.firmware import locations
 from hsm_pool.partition.firmware.expiry import expiry_times
 

@@ -13,15 +13,15 @@ from hsm_pool.common import logs
 from hsm_pool.node.etcd import store_member
 from hsm_pool.node.files import damage
 from hsm_pool.node.forking.spares import Spare
-from hsm_pool.node.supervision import users as users_module
-from hsm_pool.node.supervision.bind_mounts import PathNotReachable, refresh_mounts
-from hsm_pool.node.supervision.processes import Child, SignalPipe, is_running, next_wait_seconds
-from hsm_pool.node.supervision.shared_port import CHECK_SECONDS
-from hsm_pool.node.supervision.start_order import StartOrder
-from hsm_pool.node.supervisor_jobs import child_commands
-from hsm_pool.node.supervisor_jobs.agent_process import AgentProcess
-from hsm_pool.node.supervisor_jobs.controller_process import ControllerProcess
-from hsm_pool.node.supervisor_jobs.preparation import PreparedPool
+from hsm_pool.node.process_control import users as users_module
+from hsm_pool.node.process_control.bind_mounts import PathNotReachable, refresh_mounts
+from hsm_pool.node.process_control.processes import Child, SignalPipe, is_running, next_wait_seconds
+from hsm_pool.node.supervisor import child_commands
+from hsm_pool.node.supervisor.agent_process import AgentProcess
+from hsm_pool.node.supervisor.controller_process import ControllerProcess
+from hsm_pool.node.supervisor.preparation import PreparedPool
+from hsm_pool.node.supervisor.shared_port import CHECK_SECONDS
+from hsm_pool.node.supervisor.start_order import StartOrder
 
 _STOP_SECONDS = 15.0
 _KILL_SECONDS = 5.0

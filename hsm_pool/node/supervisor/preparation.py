@@ -10,30 +10,29 @@ from pathlib import Path
 from typing import Any
 
 from hsm_pool import limits
-from hsm_pool.client import development_client, node_settings
-from hsm_pool.client.data_directory import (
+from hsm_pool.common import logs
+from hsm_pool.common.files.atomic_write import write_atomically
+from hsm_pool.common.secret import SecretBytes
+from hsm_pool.common.settings import PartitionSettings, RestSettings
+from hsm_pool.data_directory import cloud_settings, development_client, node_settings
+from hsm_pool.data_directory.cloud_settings import CloudSettings
+from hsm_pool.data_directory.pool_files import (
     POOL_FORMAT,
     DirectoryRefused,
     local_nodes,
     node_directory,
     pool_settings,
 )
-from hsm_pool.cloud import settings as cloud_settings
-from hsm_pool.cloud.settings import CloudSettings
-from hsm_pool.common import logs
-from hsm_pool.common.atomic_write import write_atomically
-from hsm_pool.common.secret import SecretBytes
-from hsm_pool.common.settings import PartitionSettings, RestSettings
 from hsm_pool.identity.issuer_key_cache import KeyCache, stored_source
+from hsm_pool.node.cloud.local_cloud import LocalCloud
 from hsm_pool.node.etcd import etcd_binary
 from hsm_pool.node.files import damage, repair
+from hsm_pool.node.process_control import installation, ownership
+from hsm_pool.node.process_control import users as users_module
+from hsm_pool.node.process_control.users import NotSeparated, Users
 from hsm_pool.node.provisioning import ports
 from hsm_pool.node.provisioning.machines import REST_URL, remote_entry
-from hsm_pool.node.supervision import installation, ownership
-from hsm_pool.node.supervision import users as users_module
-from hsm_pool.node.supervision.local_cloud import LocalCloud
-from hsm_pool.node.supervision.shared_port import SharedPort
-from hsm_pool.node.supervision.users import NotSeparated, Users
+from hsm_pool.node.supervisor.shared_port import SharedPort
 from hsm_pool.partition.crypto import secret_memory
 from hsm_pool.pkcs11 import pins
 

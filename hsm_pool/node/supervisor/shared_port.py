@@ -26,8 +26,8 @@ from typing import Final
 
 from hsm_pool.common import logs
 from hsm_pool.limits import PARTITIONS
+from hsm_pool.node.process_control.processes import HIDDEN, cpu_time_ns, state_of
 from hsm_pool.node.provisioning.ports import first_taken
-from hsm_pool.node.supervision.processes import HIDDEN, cpu_time_ns, state_of
 
 _log = logs.ProblemLogger()
 CHECK_SECONDS: Final = 0.25

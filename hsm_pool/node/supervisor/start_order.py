@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from hsm_pool.node.etcd import member_log
-from hsm_pool.node.supervision.processes import Child
+from hsm_pool.node.process_control.processes import Child
 
 _POLL_SECONDS: Final = 0.01
 _WAIT_SECONDS_MAX: Final = 2.0

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from hsm_pool import limits
-from hsm_pool.common import open_files
+from hsm_pool.common.process import open_files
 
 _OWN_FILES_MAX: Final = 512
 _CONNECTIONS_MIN: Final = 16

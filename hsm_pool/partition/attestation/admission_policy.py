@@ -14,7 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from hsm_pool import limits
-from hsm_pool.common import spare_files
+from hsm_pool.common.files import spare_files
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.attestation.claims import DebugStatus
 from hsm_pool.partition.attestation.evidence import measurement

@@ -13,7 +13,7 @@ from typing import Any
 
 import structlog
 
-from hsm_pool.common.atomic_write import fsync_path
+from hsm_pool.common.files.atomic_write import fsync_path
 from hsm_pool.partition.audit import files
 from hsm_pool.partition.audit.checkpoint import FIRST_PREVIOUS, Checkpoint, CheckpointInvalid, Note, SignerKey
 from security_domain.encoding import canonical

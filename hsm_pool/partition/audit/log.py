@@ -23,7 +23,7 @@ from typing import Literal, TypeVar
 import structlog
 
 from hsm_pool import limits
-from hsm_pool.common.atomic_write import fsync_path
+from hsm_pool.common.files.atomic_write import fsync_path
 from hsm_pool.errors import AuditUnavailable
 from hsm_pool.partition.audit import files, framing, reopening
 from hsm_pool.partition.audit.files import Header

@@ -9,7 +9,7 @@ from datetime import datetime
 from pathlib import Path
 
 from hsm_pool import limits
-from hsm_pool.common.audit_record import AuditRecord
+from hsm_pool.common.audit.audit_record import AuditRecord
 from hsm_pool.partition.audit import files, framing
 
 _TIME = re.compile(r"(\d{4}-\d\d-\d\d)(?:T(\d\d)(?::(\d\d)(?::(\d\d)(?:\.(\d{1,3}))?)?)?Z?)?", re.ASCII)

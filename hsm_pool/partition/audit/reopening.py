@@ -6,7 +6,7 @@ import os
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from hsm_pool.common.audit_record import AuditRecord
+from hsm_pool.common.audit.audit_record import AuditRecord
 from hsm_pool.partition.audit import files, framing
 
 _GAPS = (b'"operationName":"AuditChainGap"', b'"operationName":"AuditLogResume"')

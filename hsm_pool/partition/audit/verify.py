@@ -19,7 +19,7 @@ from typing import Any
 
 from cryptography import x509
 
-from hsm_pool.common.audit_export import PEERS_AFTER
+from hsm_pool.common.audit.audit_export import PEERS_AFTER
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.partition.audit import files, lost_logs
 from hsm_pool.partition.audit.checkpoint import (

@@ -16,7 +16,7 @@ from typing import Any
 from cryptography import x509
 
 from hsm_pool import limits
-from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.files.atomic_write import write_atomically
 from hsm_pool.errors import CheckpointRefused
 from hsm_pool.partition.audit import files
 from hsm_pool.partition.audit.checkpoint import Checkpoint, CheckpointInvalid, Note, Signer, SignerKey

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from enum import IntEnum
 
 from hsm_pool import limits
-from hsm_pool.common.threads import NO_THREAD, try_start
+from hsm_pool.common.process.threads import NO_THREAD, try_start
 from hsm_pool.errors import CeremonyState, InvalidField, Overloaded
 from hsm_pool.partition.attestation.evidence import exchange_key_report_data
 from hsm_pool.partition.ceremony.ceremony_start import start_child

@@ -16,7 +16,7 @@ from typing import Final, NoReturn
 
 import structlog
 
-from hsm_pool.common.threads import NO_THREAD
+from hsm_pool.common.process.threads import NO_THREAD
 from hsm_pool.errors import CeremonyState, Overloaded, PartitionStarting
 from hsm_pool.partition.ceremony.parent import CeremonyChild
 from hsm_pool.partition.runtime.partition import Partition

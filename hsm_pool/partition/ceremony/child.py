@@ -11,7 +11,7 @@ outlive the ceremony, which supports guarantee G3 (key secrecy) and guarantee G4
 
 from __future__ import annotations
 
-from hsm_pool.common import fast_imports  # isort: split
+from hsm_pool.common.process import fast_imports  # isort: split
 
 import sys
 from collections.abc import Iterable

@@ -9,8 +9,8 @@ import subprocess
 import threading
 from contextlib import suppress
 
-from hsm_pool.common import interpreter, process_environment
-from hsm_pool.common.threads import NO_THREAD, try_start
+from hsm_pool.common.process import interpreter, process_environment
+from hsm_pool.common.process.threads import NO_THREAD, try_start
 from hsm_pool.errors import CeremonyState, InvalidField, MHSMError, Overloaded, ShareRefused
 from hsm_pool.partition.ceremony.frames import read_frame, write_frame
 from mhsm.ceremony.v1 import ceremony_pb2

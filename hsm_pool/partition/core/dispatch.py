@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from hsm_pool.common.azure_policy.model import Violation
+from hsm_pool.common.azure.azure_policy.model import Violation
 from hsm_pool.partition.core.access import role_delay, role_management
 from hsm_pool.partition.core.certificates import certificate_issuers, certificates
 from hsm_pool.partition.core.cluster import epochs, membership, restore

@@ -13,10 +13,10 @@ from enum import Enum, IntEnum, auto
 from typing import Any, Final, NamedTuple
 
 from hsm_pool import limits
-from hsm_pool.common.key_kinds import Curve as Curve  # noqa: PLC0414 - exported
-from hsm_pool.common.key_kinds import KeyOperation as KeyOperation  # noqa: PLC0414 - exported
-from hsm_pool.common.key_kinds import KeyType as KeyType  # noqa: PLC0414 - exported
-from hsm_pool.common.secret_properties import SecretProperties
+from hsm_pool.common.azure.secret_properties import SecretProperties
+from hsm_pool.common.keys.key_kinds import Curve as Curve  # noqa: PLC0414 - exported
+from hsm_pool.common.keys.key_kinds import KeyOperation as KeyOperation  # noqa: PLC0414 - exported
+from hsm_pool.common.keys.key_kinds import KeyType as KeyType  # noqa: PLC0414 - exported
 from hsm_pool.partition.core.objects.ids import ObjectId
 
 

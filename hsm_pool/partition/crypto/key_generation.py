@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, mldsa, mlkem, rsa
 
-from hsm_pool.common.algorithms import (
+from hsm_pool.common.keys.algorithms import (
     AKP_SIZES_BITS,
     CURVE_BITS,
     OCT_SIZES_BITS,
@@ -26,9 +26,9 @@ from hsm_pool.common.algorithms import (
     check_key_size,
     check_public_exponent,
 )
-from hsm_pool.common.key_kinds import enum_message
+from hsm_pool.common.keys.key_kinds import enum_message
+from hsm_pool.common.process.threads import WorkerPool
 from hsm_pool.common.secret import SecretBytes
-from hsm_pool.common.threads import WorkerPool
 from hsm_pool.errors import InvalidField, Overloaded
 from hsm_pool.partition.core.model import Curve, KeyPayload, KeyType
 from hsm_pool.partition.crypto.loaded_keys import MLDSAPrivateKey, MLKEMPrivateKey

@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives.ciphers.modes import CBC
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from hsm_pool import limits
-from hsm_pool.common.algorithms import Algorithm, Scheme
+from hsm_pool.common.keys.algorithms import Algorithm, Scheme
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import (
     AlgorithmNotSupported,

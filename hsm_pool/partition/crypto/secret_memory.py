@@ -15,7 +15,7 @@ import resource
 from contextlib import ExitStack, suppress
 from typing import Literal, NoReturn
 
-from hsm_pool.common.process_environment import disabled_measures
+from hsm_pool.common.process.process_environment import disabled_measures
 
 _MEMFD_SECRET = {"x86_64": 447, "aarch64": 447}
 _PAGES_MIN = 3

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import TypeVar
 
-from hsm_pool.common.threads import NO_THREAD, try_start
+from hsm_pool.common.process.threads import NO_THREAD, try_start
 from hsm_pool.errors import FirmwareUnavailable
 
 T = TypeVar("T")

@@ -8,7 +8,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any, Final
 
-from hsm_pool.common.regular_files import open_regular_file
+from hsm_pool.common.files.regular_files import open_regular_file
 
 ROLES: Final = ("root", "timestamp", "snapshot", "targets")
 METADATA_BYTES_MAX: Final = 512 * 1024

@@ -17,7 +17,7 @@ import zlib
 from dataclasses import asdict, dataclass
 from pathlib import Path, PurePosixPath
 
-from hsm_pool.common.atomic_write import fsync_path
+from hsm_pool.common.files.atomic_write import fsync_path
 from hsm_pool.errors import FirmwareRefused
 from hsm_pool.partition.firmware.measurement import MANIFEST, PACKAGES, files_of, measure
 from security_domain.encoding import canonical

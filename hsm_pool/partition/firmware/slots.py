@@ -22,8 +22,8 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
 from hsm_pool.common import logs
-from hsm_pool.common.atomic_write import write_atomically
-from hsm_pool.common.regular_files import open_regular_file, read_own_file
+from hsm_pool.common.files.atomic_write import write_atomically
+from hsm_pool.common.files.regular_files import open_regular_file, read_own_file
 from hsm_pool.errors import FirmwareRefused
 from hsm_pool.partition.firmware.failures import Failure
 from hsm_pool.partition.firmware.image import (

@@ -28,8 +28,8 @@ from tuf.api.exceptions import (
 from tuf.api.metadata import Metadata, Targets
 from tuf.ngclient import FetcherInterface, Updater, UpdaterConfig
 
-from hsm_pool.common.atomic_write import write_atomically
-from hsm_pool.common.regular_files import open_regular_file
+from hsm_pool.common.files.atomic_write import write_atomically
+from hsm_pool.common.files.regular_files import open_regular_file
 from hsm_pool.errors import FirmwareRefused
 from hsm_pool.partition.firmware.expiry import METADATA_BYTES_MAX
 from hsm_pool.partition.firmware.failures import Failure

@@ -6,7 +6,7 @@ import json
 from pathlib import Path
 
 from hsm_pool.common import logs
-from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.files.atomic_write import write_atomically
 from hsm_pool.partition.firmware.failures import Failure
 
 _ENTRIES_MAX = 256

@@ -12,7 +12,7 @@ from cryptography import x509
 from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.metrics_core import Metric
 
-from hsm_pool.common.member_health import MemberHealth
+from hsm_pool.common.health.member_health import MemberHealth
 from hsm_pool.common.settings import Identity
 from hsm_pool.errors import FirmwareUnavailable
 from hsm_pool.partition.firmware import expiry, locations

@@ -28,9 +28,9 @@ from prometheus_client.core import (
 from prometheus_client.exposition import make_wsgi_app
 from prometheus_client.metrics_core import Metric
 
-from hsm_pool.common import metrics_address
-from hsm_pool.common.connections import BoundedServer
-from hsm_pool.common.http_requests import RequestHandler
+from hsm_pool.common.network import metrics_address
+from hsm_pool.common.network.connections import BoundedServer
+from hsm_pool.common.network.http_requests import RequestHandler
 from hsm_pool.partition.audit import record
 from hsm_pool.partition.observability.calls import GRPC
 from hsm_pool.partition.observability.check_metrics import CheckCollector

@@ -21,7 +21,7 @@ from opentelemetry.sdk.trace.sampling import ALWAYS_ON, ParentBased
 from opentelemetry.trace import Span, SpanKind, Status, StatusCode
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
-from hsm_pool.common.inner_channels import DIRECT
+from hsm_pool.common.network.inner_channels import DIRECT
 from hsm_pool.common.settings import TraceSettings
 from hsm_pool.partition.observability.calls import GRPC
 

@@ -10,8 +10,8 @@ from dataclasses import dataclass, field, replace
 
 from cryptography.hazmat.primitives.serialization import load_der_private_key, load_der_public_key
 
+from hsm_pool.common.azure.secret_properties import SecretProperties
 from hsm_pool.common.secret import SecretBytes
-from hsm_pool.common.secret_properties import SecretProperties
 from hsm_pool.partition.core.certificates import certificate_issuers, certificate_policy, certificates
 from hsm_pool.partition.core.certificates.certificate_policy import PKCS12, SELF, UNKNOWN, CertificatePolicy
 from hsm_pool.partition.core.commands import StoreCertificate

@@ -12,7 +12,7 @@ from typing import Any, Final
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
 
 from hsm_pool import limits
-from hsm_pool.common.key_kinds import KeyType
+from hsm_pool.common.keys.key_kinds import KeyType
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.core.certificates import certificate_policy, certificate_requests

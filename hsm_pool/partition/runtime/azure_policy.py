@@ -1,11 +1,11 @@
-"""Commits Azure Policy assignments to the store. See ``hsm_pool.common.azure_policy.pool_policy``."""
+"""Commits Azure Policy assignments to the store. See ``hsm_pool.common.azure.azure_policy.pool_policy``."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
 from hsm_pool import limits
-from hsm_pool.common.azure_policy.pool_policy import PoolPolicy
+from hsm_pool.common.azure.azure_policy.pool_policy import PoolPolicy
 from hsm_pool.errors import DisallowedByPolicy, VersionsDiffer
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.core.commands import SetAzurePolicy

@@ -14,7 +14,7 @@ import threading
 from pathlib import Path
 
 from hsm_pool import limits
-from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.files.atomic_write import write_atomically
 from hsm_pool.errors import CommandStale
 
 _FILE = "fabric-command-counter"

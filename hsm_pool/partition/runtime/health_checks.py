@@ -9,11 +9,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Generic, TypeVar
 
-from hsm_pool.common import probes
-from hsm_pool.common.member_health import MemberHealth
+from hsm_pool.common.health.member_health import MemberHealth
+from hsm_pool.common.network import probes
+from hsm_pool.common.network.topology import Link, by_node, links_to_other_machines
+from hsm_pool.common.process.threads import WorkerPool
 from hsm_pool.common.settings import PartitionSettings
-from hsm_pool.common.threads import WorkerPool
-from hsm_pool.common.topology import Link, by_node, links_to_other_machines
 from hsm_pool.partition.deadline import boot_time
 from hsm_pool.partition.store.etcd_client import EtcdClient
 

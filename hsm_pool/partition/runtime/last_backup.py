@@ -8,8 +8,8 @@ from typing import Final
 
 import structlog
 
-from hsm_pool.common.atomic_write import write_atomically
-from hsm_pool.common.regular_files import read_own_file
+from hsm_pool.common.files.atomic_write import write_atomically
+from hsm_pool.common.files.regular_files import read_own_file
 from hsm_pool.common.settings import PartitionSettings
 
 _FILE: Final = "last-backup"

@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 
 import structlog
 
-from hsm_pool.common.fault_cause import FaultCause
+from hsm_pool.common.health.fault_cause import FaultCause
 from hsm_pool.errors import CeremonyState, CommitUnknown
 from hsm_pool.partition.runtime import pool_header
 from hsm_pool.partition.runtime.platform_seal import PlatformSeal

@@ -12,11 +12,12 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Protocol
 
-from hsm_pool.common import region, spare_files
-from hsm_pool.common.azure_policy import pool_policy
-from hsm_pool.common.azure_policy.model import Violation
-from hsm_pool.common.cloud_identity import PURGE_PROTECTION_FILE
-from hsm_pool.common.fault_cause import FaultCause
+from hsm_pool.common.azure import region
+from hsm_pool.common.azure.azure_policy import pool_policy
+from hsm_pool.common.azure.azure_policy.model import Violation
+from hsm_pool.common.azure.cloud_identity import PURGE_PROTECTION_FILE
+from hsm_pool.common.files import spare_files
+from hsm_pool.common.health.fault_cause import FaultCause
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.common.settings import PartitionSettings
 from hsm_pool.errors import FirmwareRefused, MHSMError, RegionState

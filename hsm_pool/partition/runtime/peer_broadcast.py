@@ -9,9 +9,9 @@ from typing import Any
 import grpc
 
 from hsm_pool import limits
-from hsm_pool.common import inner_channels, keepalive
+from hsm_pool.common.network import inner_channels, keepalive
+from hsm_pool.common.process.threads import WorkerPool
 from hsm_pool.common.settings import PartitionSettings
-from hsm_pool.common.threads import WorkerPool
 from hsm_pool.partition.deadline import Deadline
 from mhsm.peer.v1 import peer_pb2_grpc
 

@@ -9,8 +9,8 @@ from pathlib import Path
 import grpc
 import structlog
 
-from hsm_pool.common import inner_channels, keepalive
-from hsm_pool.common.rpc_errors import from_rpc
+from hsm_pool.common.network import inner_channels, keepalive
+from hsm_pool.common.network.rpc_errors import from_rpc
 from hsm_pool.common.settings import PartitionSettings, Peer
 from hsm_pool.errors import EvidenceRefused, FirmwareUnavailable, PartitionStarting, PoolLocked
 from hsm_pool.partition.attestation.evidence import Attester, certificate_key

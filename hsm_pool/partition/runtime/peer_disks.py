@@ -14,8 +14,8 @@ from typing import Final
 
 import structlog
 
-from hsm_pool.common.atomic_write import write_atomically
-from hsm_pool.common.disk_reports import DiskReport, DiskVersion
+from hsm_pool.common.files.atomic_write import write_atomically
+from hsm_pool.common.health.disk_reports import DiskReport, DiskVersion
 from hsm_pool.partition.deadline import boot_time
 
 _log = structlog.get_logger()

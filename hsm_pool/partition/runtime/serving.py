@@ -12,8 +12,8 @@ from functools import partial
 from pathlib import Path
 from typing import Protocol
 
-from hsm_pool.common.azure_policy.model import Violation
-from hsm_pool.common.fault_cause import FaultCause
+from hsm_pool.common.azure.azure_policy.model import Violation
+from hsm_pool.common.health.fault_cause import FaultCause
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.common.settings import StoreSettings
 from hsm_pool.partition.audit.record import Operation

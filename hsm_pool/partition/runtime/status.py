@@ -19,7 +19,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from enum import Enum
 
-from hsm_pool.common.fault_cause import FaultCause
+from hsm_pool.common.health.fault_cause import FaultCause
 from hsm_pool.errors import (
     Cause,
     MHSMError,

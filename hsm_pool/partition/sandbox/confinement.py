@@ -23,9 +23,12 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
-from hsm_pool.common import cloud_identity, host_names, interpreter, metrics_address, rest_formats
+from hsm_pool.common import host_names
+from hsm_pool.common.azure import cloud_identity, rest_formats
+from hsm_pool.common.network import metrics_address
+from hsm_pool.common.network.topology import links_to_other_machines
+from hsm_pool.common.process import interpreter
 from hsm_pool.common.settings import Identity, NodeSettings, PartitionSettings, is_address
-from hsm_pool.common.topology import links_to_other_machines
 from hsm_pool.partition.firmware import locations
 from hsm_pool.partition.sandbox import landlock
 from hsm_pool.partition.sandbox.landlock import LandlockUnavailable

@@ -55,7 +55,7 @@ _UNSUPPORTED_FILE_SYSTEM: Final = "fakeowner"
 """Docker Desktop mounts host directories with this type. Landlock denies access there despite a rule."""
 _MOUNTS: Final = Path("/proc/self/mounts")
 
-# hsm_pool/common/process_environment.py describes these variables.
+# hsm_pool/common/process/process_environment.py describes these variables.
 _DISABLE_HARDENING: Final = "MHSM_DISABLE_HARDENING"
 _INSTALLATION_PATHS: Final = "_MHSM_INSTALLATION_PATHS"
 

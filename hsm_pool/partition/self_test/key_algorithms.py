@@ -17,9 +17,9 @@ from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa, utils
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
-from hsm_pool.common import algorithms
-from hsm_pool.common.algorithms import ALGORITHMS, Algorithm, Scheme
-from hsm_pool.common.key_kinds import Curve, KeyOperation, KeyType
+from hsm_pool.common.keys import algorithms
+from hsm_pool.common.keys.algorithms import ALGORITHMS, Algorithm, Scheme
+from hsm_pool.common.keys.key_kinds import Curve, KeyOperation, KeyType
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import DecryptionFailed
 from hsm_pool.partition.crypto import key_generation, key_transport, loaded_keys

@@ -10,7 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.files.atomic_write import write_atomically
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.partition.core import model
 from hsm_pool.partition.core.state import Changes

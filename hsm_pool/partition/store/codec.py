@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from dataclasses import asdict
 from typing import Any, assert_never
 
-from hsm_pool.common.secret_properties import SecretProperties
+from hsm_pool.common.azure.secret_properties import SecretProperties
 from hsm_pool.partition.core.model import (
     AccessPolicy,
     Admission,

@@ -25,7 +25,7 @@ from dataclasses import dataclass, field
 import structlog
 
 from hsm_pool import limits
-from hsm_pool.common.azure_policy.model import Violation
+from hsm_pool.common.azure.azure_policy.model import Violation
 from hsm_pool.errors import (
     CommitUnknown,
     LimitExceeded,

@@ -15,10 +15,10 @@ from dataclasses import dataclass
 import grpc
 
 from hsm_pool import limits
-from hsm_pool.common import inner_channels, keepalive
-from hsm_pool.common.member_health import MemberHealth
+from hsm_pool.common.health.member_health import MemberHealth
+from hsm_pool.common.network import inner_channels, keepalive
+from hsm_pool.common.process.threads import NO_THREAD, WorkerPool, try_start
 from hsm_pool.common.settings import StoreSettings
-from hsm_pool.common.threads import NO_THREAD, WorkerPool, try_start
 from mhsm.etcd.v3 import rpc_pb2, rpc_pb2_grpc
 
 CALL_SECONDS = 1.0

@@ -17,7 +17,7 @@ import structlog
 from google.protobuf.message import DecodeError
 
 from hsm_pool import limits
-from hsm_pool.common.fault_cause import FaultCause
+from hsm_pool.common.health.fault_cause import FaultCause
 from hsm_pool.errors import AuditUnavailable
 from hsm_pool.partition.deadline import boot_time
 from hsm_pool.partition.store import chain, loading

@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Final
 
-from hsm_pool.common.fault_cause import FaultCause
+from hsm_pool.common.health.fault_cause import FaultCause
 from hsm_pool.partition.core.model import Record, RecordName, RequestRecord, name_of
 from hsm_pool.partition.core.persistent import OrderedMap, ShardedMap
 from hsm_pool.partition.store import codec

@@ -9,7 +9,7 @@ from operator import itemgetter
 from typing import Final
 
 from hsm_pool import limits
-from hsm_pool.common.fault_cause import FaultCause
+from hsm_pool.common.health.fault_cause import FaultCause
 from hsm_pool.partition.core.model import Record, RecordName
 from hsm_pool.partition.core.state import State
 from hsm_pool.partition.store import chain

@@ -23,7 +23,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCMSIV
 from cryptography.hazmat.primitives.hmac import HMAC
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
-from hsm_pool.common.fault_cause import FaultCause
+from hsm_pool.common.health.fault_cause import FaultCause
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import WriteNotVerified
 from hsm_pool.partition.core.model import ObjectVersion, Payload, RecordName, SealedMaterial

@@ -24,7 +24,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from google.protobuf.message import DecodeError
 
-from hsm_pool.common.atomic_write import remove_temporary_files, write_atomically
+from hsm_pool.common.files.atomic_write import remove_temporary_files, write_atomically
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.partition.store.sealing import PoolKeys, Tampered
 from mhsm.record.v1 import record_pb2

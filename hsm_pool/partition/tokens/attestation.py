@@ -19,7 +19,7 @@ from joserfc import jws
 from joserfc.errors import JoseError
 
 from hsm_pool import limits
-from hsm_pool.common import development_authority
+from hsm_pool.common.azure import development_authority
 from hsm_pool.common.settings import AttestationAuthority
 from hsm_pool.errors import KeyReleaseRefused, Unauthenticated
 from hsm_pool.partition.core.keys.release_policy import same_authority

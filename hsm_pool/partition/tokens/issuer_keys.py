@@ -17,7 +17,7 @@ from joserfc.errors import JoseError
 from joserfc.jwk import ECKey, RSAKey
 
 from hsm_pool import limits
-from hsm_pool.common import issuer_server
+from hsm_pool.common.network import issuer_server
 from hsm_pool.errors import PartitionStarting, Unauthenticated
 from hsm_pool.partition.deadline import boot_time
 from security_domain.encoding import decode, decode_lenient, encode

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from hsm_pool import limits
-from hsm_pool.common import azure_hosts, cloud_identity
+from hsm_pool.common.azure import azure_hosts, cloud_identity
 from hsm_pool.common.settings import PartitionSettings, TokenSettings
 from hsm_pool.partition.tokens.audiences import Service
 from hsm_pool.partition.tokens.issuer_keys import IssuerKeys

@@ -19,7 +19,7 @@ from joserfc.jwk import GuestProtocol
 from joserfc.jws import JWSRegistry
 
 from hsm_pool import limits
-from hsm_pool.common.administrator_role import HEADERS, PROVISIONAL
+from hsm_pool.common.azure.administrator_role import HEADERS, PROVISIONAL
 from hsm_pool.common.guids import GUID
 from hsm_pool.common.settings import (
     POLICY_EXEMPT_CLAIM,

@@ -6,8 +6,8 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import Final
 
-from hsm_pool.common.member_health import MemberHealth
-from hsm_pool.common.probes import ConnectionFault
+from hsm_pool.common.health.member_health import MemberHealth
+from hsm_pool.common.network.probes import ConnectionFault
 from hsm_pool.node.files import damage, table
 from hsm_pool.status.checks import repairs
 from hsm_pool.status.findings import Code, Effect, Finding, Manual, Step, words

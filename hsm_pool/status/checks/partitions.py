@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final
 
-from hsm_pool.common.fault_cause import FaultCause
+from hsm_pool.common.health.fault_cause import FaultCause
 from hsm_pool.errors import Cause
 from hsm_pool.partition.firmware import canary
 from hsm_pool.status import remedies

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from hsm_pool.common.member_health import MemberHealth
+from hsm_pool.common.health.member_health import MemberHealth
 from hsm_pool.errors import Cause
 from hsm_pool.node.files import table
 from hsm_pool.status.findings import Step, words

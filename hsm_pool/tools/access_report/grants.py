@@ -8,7 +8,7 @@ from functools import lru_cache
 from itertools import combinations
 from typing import Final
 
-from hsm_pool.common.resource_ids import ResourceId, contains
+from hsm_pool.common.azure.resource_ids import ResourceId, contains
 from hsm_pool.partition.core.access import conditions, roles, vault_access
 from hsm_pool.partition.core.access.resource_scopes import RESOURCES
 from hsm_pool.partition.core.access.vault_access import VAULT_ROLES, VaultAction

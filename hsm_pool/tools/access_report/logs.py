@@ -15,7 +15,7 @@ from hsm_pool.client.audit_records import parse_records
 from hsm_pool.client.calls import Call
 from hsm_pool.client.pool import Pool
 from hsm_pool.common import timestamps
-from hsm_pool.common.audit_record import AuditRecord
+from hsm_pool.common.audit.audit_record import AuditRecord
 from hsm_pool.errors import AccessError, MHSMError, NotFresh, Overloaded
 from mhsm.audit.v1 import audit_pb2
 

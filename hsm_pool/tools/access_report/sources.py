@@ -10,16 +10,16 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.client import development_client, principal_names
+from hsm_pool.client import principal_names
 from hsm_pool.client.connection import Connection, NoClient, NoConnection
 from hsm_pool.client.pool import Pool
 from hsm_pool.client.region_files import RegionFiles, condition
 from hsm_pool.client.region_pair import region_directories
-from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.cloud.client import CloudClient, CloudError
-from hsm_pool.common import action_patterns, azure_hosts
+from hsm_pool.common.azure import action_patterns, azure_hosts
+from hsm_pool.common.azure.resource_ids import ResourceId
 from hsm_pool.common.guids import GUID
-from hsm_pool.common.resource_ids import ResourceId
+from hsm_pool.data_directory import cloud_settings, development_client
 from hsm_pool.errors import InvalidField, MHSMError, NotActivated
 from hsm_pool.partition.audit.record import timestamp
 from hsm_pool.partition.core.access import roles, vault_access

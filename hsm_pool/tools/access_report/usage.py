@@ -9,8 +9,8 @@ from datetime import datetime
 from typing import Final, NamedTuple
 
 from hsm_pool import limits
-from hsm_pool.common.audit_record import AuditRecord
-from hsm_pool.common.azure_policy.model import FACTS_PATH
+from hsm_pool.common.audit.audit_record import AuditRecord
+from hsm_pool.common.azure.azure_policy.model import FACTS_PATH
 from hsm_pool.errors import RestoreState
 from hsm_pool.partition.core.access import vault_access
 from hsm_pool.partition.core.access.roles import WHOLE_POOL, DataAction, vault_of_scope

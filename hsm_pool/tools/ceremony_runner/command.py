@@ -16,7 +16,7 @@ from typing import Any, Final, Self
 
 from rich.console import Console
 
-from hsm_pool.common import interpreter
+from hsm_pool.common.process import interpreter
 
 OUTPUT_TEXT_BYTES_MAX: Final = 64 * 1024
 """Maximum bytes of standard output recorded as text. The digest covers the whole output."""

@@ -26,7 +26,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from hsm_pool.common import timestamps
-from hsm_pool.common.atomic_write import fsync_path
+from hsm_pool.common.files.atomic_write import fsync_path
 from hsm_pool.tools.ceremony_runner.plan import Plan
 from security_domain import fingerprints, key_files
 from security_domain.encoding import canonical, encode

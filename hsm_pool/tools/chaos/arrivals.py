@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from datetime import datetime
 from typing import Final
 
-from hsm_pool.common.audit_record import AuditRecord
-from hsm_pool.common.region import LINK_CLIENT
+from hsm_pool.common.audit.audit_record import AuditRecord
+from hsm_pool.common.azure.region import LINK_CLIENT
 from hsm_pool.tools.access_report.logs import Logs
 from hsm_pool.tools.chaos.lost_writes import SCOPE_PREFIX
 from hsm_pool.tools.chaos.result import Arrivals, FaultRecord

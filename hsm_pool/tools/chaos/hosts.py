@@ -32,8 +32,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Self
 
-from hsm_pool.common import interpreter
-from hsm_pool.node.supervision.process_facts import process_files
+from hsm_pool.common.process import interpreter
+from hsm_pool.node.process_control.process_facts import process_files
 from hsm_pool.tools.chaos import relay
 
 BRIDGE: Final = -1

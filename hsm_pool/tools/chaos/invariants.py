@@ -17,8 +17,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.common import interpreter
-from hsm_pool.common.audit_record import AuditRecord
+from hsm_pool.common.audit.audit_record import AuditRecord
+from hsm_pool.common.process import interpreter
 from hsm_pool.partition.audit import query
 from hsm_pool.tools.chaos.checkers import audit
 from hsm_pool.tools.chaos.checkers.chain import differing_heads
@@ -27,7 +27,7 @@ from hsm_pool.tools.chaos.observations import Findings
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
 from hsm_pool.tools.chaos.workloads.workload import Workload
 from hsm_pool.tools.chaos.workloads.writes import Writes
-from hsm_pool.tools.operator_command import mhsm
+from hsm_pool.tools.harness.operator_command import mhsm
 
 _KNOWN_KEY: Final = "chaos-known"
 _CONVERGENCE_SECONDS: Final = 30.0

@@ -22,7 +22,7 @@ from typing import Final, Self
 
 from hsm_pool.client import audit_calls, real_clock
 from hsm_pool.client.pool import Pool
-from hsm_pool.common.audit_record import AuditRecord
+from hsm_pool.common.audit.audit_record import AuditRecord
 from hsm_pool.errors import (
     AccessError,
     KeyNotFound,

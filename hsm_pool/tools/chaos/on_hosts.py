@@ -14,13 +14,13 @@ from pathlib import Path
 from typing import Final
 
 from hsm_pool.client.connection import Connection, NoConnection, load_connection
-from hsm_pool.common import interpreter
-from hsm_pool.node.supervision.process_facts import signal_descendant, supervisor_process_id
-from hsm_pool.tools import development_officers
+from hsm_pool.common.process import interpreter
+from hsm_pool.node.process_control.process_facts import signal_descendant, supervisor_process_id
 from hsm_pool.tools.chaos.hosts import BRIDGE, Hosts
 from hsm_pool.tools.chaos.moved_clock import CLOCK_DIRECTORY, moved_clock
 from hsm_pool.tools.chaos.under_test import PARTITIONS, PoolUnderTest
-from hsm_pool.tools.operator_command import mhsm
+from hsm_pool.tools.development import development_officers
+from hsm_pool.tools.harness.operator_command import mhsm
 
 _OWN_NETWORK: Final = Path("/proc/thread-self/ns/net")
 _CLONE_NEWNET: Final = 0x40000000

@@ -1,4 +1,4 @@
-"""Starts :mod:`hsm_pool.tools.program_runner` under ``mhsm run``, and sends it commands."""
+"""Starts :mod:`hsm_pool.tools.harness.program_runner` under ``mhsm run``, and sends it commands."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from hsm_pool.client import azure_environment, ca_bundles, proxy_settings
+from hsm_pool.client.azure import azure_environment, ca_bundles, proxy_settings
 from hsm_pool.client.connection import Connection
-from hsm_pool.common import interpreter
-from hsm_pool.node.supervision.processes import with_parent_death_signal
+from hsm_pool.common.process import interpreter
+from hsm_pool.node.process_control.processes import with_parent_death_signal
 
 _EXIT_SECONDS: Final = 30.0
 _NETWORK_VARIABLES: Final = (*ca_bundles.VARIABLES, *proxy_settings.NO_PROXY_VARIABLES)
@@ -35,7 +35,7 @@ class ProgramProcess:
         if connection.rest and not principal:
             self._changes.update(azure_environment.variables(connection, connection.rest))
             self._changes["AZURE_FEDERATED_TOKEN_FILE"] = None  # the pool's own authority rejects that token
-        command = interpreter.module_command("hsm_pool.tools.program_runner")
+        command = interpreter.module_command("hsm_pool.tools.harness.program_runner")
         if connection.gateway:
             run = interpreter.module_command("hsm_pool.cli", "run", f"--data-dir={directory}")
             command = [*run, *run_options, "--", *command]

@@ -9,7 +9,7 @@ from importlib import resources
 from pathlib import Path
 from typing import Any, Final
 
-from hsm_pool.common.atomic_write import write_new_file
+from hsm_pool.common.files.atomic_write import write_new_file
 
 PAGE: Final = "report.html"
 DOCUMENT: Final = "report.json"

@@ -44,8 +44,8 @@ from hsm_pool.tools.chaos.workloads.program import Program
 from hsm_pool.tools.chaos.workloads.recorded import RecordedWorkload
 from hsm_pool.tools.chaos.workloads.workload import Workload, WorkloadContext, is_rejection
 from hsm_pool.tools.chaos.workloads.writes import Writes
-from hsm_pool.tools.operator_command import down, mhsm
-from hsm_pool.tools.temporary_data import cleanup_process
+from hsm_pool.tools.harness.operator_command import down, mhsm
+from hsm_pool.tools.harness.temporary_data import cleanup_process
 
 Say = Callable[[str], None]
 

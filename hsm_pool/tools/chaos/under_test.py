@@ -15,17 +15,19 @@ from typing import Any, Final, TypeVar
 
 import grpc
 
-from hsm_pool.client import channels, real_clock
+from hsm_pool.client import real_clock
 from hsm_pool.client.connection import Connection, NoConnection, load_connection
 from hsm_pool.client.errors import CallIndefinite, PoolUnreachable
 from hsm_pool.client.pool import Pool
 from hsm_pool.client.region_files import condition
 from hsm_pool.client.region_pair import RegionPair, region_directories
-from hsm_pool.common import interpreter, metrics_address
-from hsm_pool.common.inner_channels import DIRECT
+from hsm_pool.client.transport import channels
+from hsm_pool.common.network import metrics_address
+from hsm_pool.common.network.inner_channels import DIRECT
+from hsm_pool.common.process import interpreter
 from hsm_pool.errors import AvailabilityError, MHSMError
-from hsm_pool.node.supervision.process_facts import local_supervisor, signal_descendant, signal_own
-from hsm_pool.node.supervision.processes import is_running
+from hsm_pool.node.process_control.process_facts import local_supervisor, signal_descendant, signal_own
+from hsm_pool.node.process_control.processes import is_running
 from mhsm.enclave.v1 import enclave_pb2
 from mhsm.etcd.v3 import rpc_pb2, rpc_pb2_grpc
 from mhsm.pool.v1 import pool_pb2

@@ -15,11 +15,11 @@ from typing import Any
 
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError, PoolLocked
-from hsm_pool.tools.attended_pool import AttendedPool, Domain, wait_for
 from hsm_pool.tools.demo import files, maintenance
 from hsm_pool.tools.demo.workload import Ledger, Workload
-from hsm_pool.tools.interruption import interruptible
-from hsm_pool.tools.operator_command import mhsm
+from hsm_pool.tools.harness.attended_pool import AttendedPool, Domain, wait_for
+from hsm_pool.tools.harness.interruption import interruptible
+from hsm_pool.tools.harness.operator_command import mhsm
 from mhsm.keys.v1 import keys_pb2
 
 INTERRUPTED = 130

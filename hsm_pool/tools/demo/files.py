@@ -13,7 +13,7 @@ from pathlib import Path
 import cryptography
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from hsm_pool.common import interpreter
+from hsm_pool.common.process import interpreter
 
 FILE_BYTES = 10 * 1024 * 1024
 _ROOT = Path(__file__).resolve().parents[3]

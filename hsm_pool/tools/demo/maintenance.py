@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from hsm_pool.limits import PARTITIONS
-from hsm_pool.tools.attended_pool import AttendedPool, wait_for
+from hsm_pool.tools.harness.attended_pool import AttendedPool, wait_for
 
 _POLL_SECONDS = 0.1
 

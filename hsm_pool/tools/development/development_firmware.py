@@ -12,13 +12,13 @@ from pathlib import Path
 from typing import Final
 
 from hsm_pool.client.region_files import RegionFiles
-from hsm_pool.cloud import settings as cloud_settings
-from hsm_pool.common.atomic_write import fsync_path
-from hsm_pool.common.moved_directory import is_same_file
+from hsm_pool.common.files.atomic_write import fsync_path
+from hsm_pool.common.files.moved_directory import is_same_file
+from hsm_pool.data_directory import cloud_settings
 from hsm_pool.node.provisioning import pool_firmware
 from hsm_pool.node.provisioning.pool_firmware import DEVELOPMENT_REPOSITORY
 from hsm_pool.partition.firmware.locations import FIRST_ROOT
-from hsm_pool.tools import development_officers
+from hsm_pool.tools.development import development_officers
 from hsm_pool.tools.firmware_repository import Repository, generate_keys
 
 KEYS: Final = Path(development_officers.DIRECTORY, "firmware-keys")

@@ -20,9 +20,9 @@ from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from hsm_pool.client.pool import Pool
-from hsm_pool.common.atomic_write import create_directories, write_atomically
+from hsm_pool.common.files.atomic_write import create_directories, write_atomically
 from hsm_pool.errors import CeremonyState, MHSMError
-from hsm_pool.tools import new_officers
+from hsm_pool.tools.development import new_officers
 from mhsm.enclave.v1 import enclave_pb2
 from mhsm.enclave.v1.enclave_pb2 import PartitionState
 from mhsm.security_domain.v1 import security_domain_pb2

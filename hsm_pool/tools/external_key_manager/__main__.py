@@ -25,7 +25,7 @@ from hsm_pool.client.connection import (
     default_data_directory,
     load_connection,
 )
-from hsm_pool.common.atomic_write import write_new_file
+from hsm_pool.common.files.atomic_write import write_new_file
 from hsm_pool.tools.external_key_manager.pool_side import NotConnected, PoolSide
 from hsm_pool.tools.external_key_manager.server import ExternalKeyManager, Key
 

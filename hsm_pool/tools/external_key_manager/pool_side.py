@@ -10,7 +10,8 @@ import uuid
 from contextlib import suppress
 from typing import Any, Final
 
-from hsm_pool.client import shared_rest_port, tokens
+from hsm_pool.client import tokens
+from hsm_pool.client.azure import shared_rest_port
 from hsm_pool.client.connection import Connection
 from hsm_pool.partition.core.access.roles import EKM_ADMINISTRATOR
 from hsm_pool.tools.external_key_manager.server import ExternalKeyManager

@@ -20,8 +20,8 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, keywrap, serialization
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 
-from hsm_pool.common.connections import BoundedServer
-from hsm_pool.common.http_requests import RequestHandler
+from hsm_pool.common.network.connections import BoundedServer
+from hsm_pool.common.network.http_requests import RequestHandler
 from hsm_pool.node.provisioning.pki import Authority
 from security_domain.encoding import decode_lenient, encode
 

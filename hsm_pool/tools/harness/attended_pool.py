@@ -14,9 +14,9 @@ from hsm_pool.client.connection import NoConnection, load_connection
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError
 from hsm_pool.limits import PARTITIONS
-from hsm_pool.node.supervision.process_facts import signal_own
-from hsm_pool.node.supervision.processes import is_running
-from hsm_pool.tools.operator_command import down, mhsm
+from hsm_pool.node.process_control.process_facts import signal_own
+from hsm_pool.node.process_control.processes import is_running
+from hsm_pool.tools.harness.operator_command import down, mhsm
 from mhsm.enclave.v1 import enclave_pb2
 
 T = TypeVar("T")

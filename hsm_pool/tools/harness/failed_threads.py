@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.common.regular_files import open_regular_file
+from hsm_pool.common.files.regular_files import open_regular_file
 
 _EVENT: Final = b'"event": "a thread failed"'
 _FIELD: Final = re.compile(r'"(\w+)": "([^"]*)"')

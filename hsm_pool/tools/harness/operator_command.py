@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Any
 
 from hsm_pool.client.command_failures import STILL_STARTING, UNREACHABLE, reason_in
-from hsm_pool.common import interpreter
-from hsm_pool.tools.interruption import defer_signals
+from hsm_pool.common.process import interpreter
+from hsm_pool.tools.harness.interruption import defer_signals
 
 
 class _StillStarting(RuntimeError):

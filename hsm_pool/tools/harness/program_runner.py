@@ -23,9 +23,9 @@ from pathlib import Path
 from typing import IO, Final
 
 from hsm_pool import limits
-from hsm_pool.common import interpreter
-from hsm_pool.node.supervision.processes import bound_to_parent
-from hsm_pool.tools.interruption import interruptible
+from hsm_pool.common.process import interpreter
+from hsm_pool.node.process_control.processes import bound_to_parent
+from hsm_pool.tools.harness.interruption import interruptible
 
 STDOUT: Final = "stdout"
 STDERR: Final = "stderr"
@@ -135,7 +135,7 @@ class _Runner:
     def start_service(self, command: str, changes: Changes) -> None:
         self.stop_service()
         keeper = subprocess.Popen(
-            interpreter.module_command("hsm_pool.tools.service_keeper", command),
+            interpreter.module_command("hsm_pool.tools.harness.service_keeper", command),
             env=_environment(changes),
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,

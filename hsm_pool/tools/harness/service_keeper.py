@@ -15,7 +15,7 @@ import time
 from contextlib import suppress
 from typing import Final
 
-from hsm_pool.node.supervision.process_facts import process_files
+from hsm_pool.node.process_control.process_facts import process_files
 
 _PR_SET_CHILD_SUBREAPER: Final = 36
 _POLL_SECONDS: Final = 0.05

@@ -10,8 +10,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.common import interpreter
-from hsm_pool.node.supervision.process_facts import stop_pool
+from hsm_pool.common.process import interpreter
+from hsm_pool.node.process_control.process_facts import stop_pool
 
 _CLEANUP: Final = 'read -r action; directory=$1; shift; "$@"; [ "$action" = keep ] || rm -rf "$directory"'
 """Runs after a line of input, or when its standard input closes because this process was killed."""

@@ -6,8 +6,8 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from hsm_pool import limits
-from hsm_pool.common.algorithms import ALGORITHMS
-from hsm_pool.common.request_schema import Field, Fields
+from hsm_pool.common.azure.request_schema import Field, Fields
+from hsm_pool.common.keys.algorithms import ALGORITHMS
 from hsm_pool.partition.core.access.roles import ACTIONS_BY_NAME, PREFIX, WHOLE_POOL
 from hsm_pool.partition.core.model import Curve, KeyOperation, KeyType
 from hsm_pool.partition.services.keys.azure_fields import DERIVE_KEY, RELEASE_POLICY_CONTENT_TYPE

@@ -9,10 +9,10 @@ from datetime import UTC, datetime
 from typing import Final
 
 from hsm_pool.client import region_findings
-from hsm_pool.client.compat_summary import POLICY_GAP, no_response_from, policy_overflow
+from hsm_pool.client.azure.compat_summary import POLICY_GAP, no_response_from, policy_overflow
 from hsm_pool.client.connection import Connection, NoClient, NoConnection, load_running
 from hsm_pool.client.pool import Pool
-from hsm_pool.common.compat_rules import AZURE_POLICY
+from hsm_pool.common.azure.compat_rules import AZURE_POLICY
 from hsm_pool.errors import MHSMError, NotActivated
 from hsm_pool.partition.audit.record import timestamp
 from hsm_pool.seed.policies import has_had_assignments

@@ -13,8 +13,8 @@ from urllib.parse import quote
 
 from hsm_pool.cloud.client import CloudClient, CloudError, Document
 from hsm_pool.cloud.resource_manager.policy import assignments
-from hsm_pool.common import action_patterns, azure_hosts
-from hsm_pool.common.azure_policy.model import (
+from hsm_pool.common.azure import action_patterns, azure_hosts
+from hsm_pool.common.azure.azure_policy.model import (
     FACTS_PATH,
     AssignedRule,
     Effect,
@@ -24,7 +24,7 @@ from hsm_pool.common.azure_policy.model import (
     Violation,
     evaluate,
 )
-from hsm_pool.common.resource_ids import ResourceId
+from hsm_pool.common.azure.resource_ids import ResourceId
 
 _API_VERSION: Final = "2023-07-01"
 _DATA_PLANES: Final = {

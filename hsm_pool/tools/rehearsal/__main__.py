@@ -16,8 +16,8 @@ from typing import Any
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError
 from hsm_pool.limits import KEYS_MAX
-from hsm_pool.tools.attended_pool import AttendedPool, Domain
-from hsm_pool.tools.interruption import interruptible
+from hsm_pool.tools.harness.attended_pool import AttendedPool, Domain
+from hsm_pool.tools.harness.interruption import interruptible
 from hsm_pool.tools.rehearsal import keys, roles
 
 INTERRUPTED = 130

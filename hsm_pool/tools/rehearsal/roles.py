@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from hsm_pool.client import development_client, principal_names
+from hsm_pool.client import principal_names
 from hsm_pool.client.pool import Pool
+from hsm_pool.data_directory import development_client
 
 _KEY_SCOPES = ("/keys/rehearsal-00000", "/keys/rehearsal-00001")
 

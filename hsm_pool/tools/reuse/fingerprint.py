@@ -13,7 +13,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.common.process_environment import DISABLE_HARDENING, INTERPRETER
+from hsm_pool.common.process.process_environment import DISABLE_HARDENING, INTERPRETER
 from hsm_pool.seed.model import Certificate, Seed
 
 _PACKAGES: Final = ("hsm_pool", "security_domain", "fabric_controller", "mhsm")
@@ -55,7 +55,7 @@ def _encode(value: object) -> object:
 def _template_variables(seeds: Sequence[Seed]) -> Iterator[dict[str, str]]:
     for file in (template.deployment.file for seed in seeds for template in seed.templates):
         if file.is_azd:
-            from hsm_pool.cloud import azd  # slow to import
+            from hsm_pool.cloud.deploy import azd  # slow to import
 
             yield azd.inherited_variables(file)
 

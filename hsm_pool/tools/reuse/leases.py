@@ -12,8 +12,8 @@ from typing import Any, Final
 
 from hsm_pool import limits
 from hsm_pool.client import real_clock
-from hsm_pool.common import interpreter
-from hsm_pool.common.file_locks import try_lock
+from hsm_pool.common.files.file_locks import try_lock
+from hsm_pool.common.process import interpreter
 from hsm_pool.seed import Seed
 from hsm_pool.tools.reuse import fingerprint, reaper
 from hsm_pool.tools.reuse.slots import Slot, all_slots
@@ -97,7 +97,7 @@ def _prepare(slot: Slot, action: str) -> tuple[str, list[dict[str, Any]]]:
 
 
 def _prepare_in_child(slot: Slot, action: str) -> tuple[str, list[dict[str, Any]]]:
-    from hsm_pool.node.supervision.processes import with_parent_death_signal  # slow to import
+    from hsm_pool.node.process_control.processes import with_parent_death_signal  # slow to import
 
     command = interpreter.module_command(f"{__package__}.seeded_state", str(slot.path), action)
     try:

@@ -12,9 +12,9 @@ from typing import Final
 
 from hsm_pool import limits
 from hsm_pool.client import real_clock
-from hsm_pool.common import interpreter
-from hsm_pool.common.file_locks import try_lock
-from hsm_pool.node.supervision.process_facts import stop_pool, supervisor_process_id
+from hsm_pool.common.files.file_locks import try_lock
+from hsm_pool.common.process import interpreter
+from hsm_pool.node.process_control.process_facts import stop_pool, supervisor_process_id
 from hsm_pool.tools.reuse.slots import Slot
 
 _POLL_SECONDS: Final = 1.0

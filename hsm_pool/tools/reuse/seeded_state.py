@@ -19,25 +19,18 @@ from pathlib import Path
 from typing import Any, Final
 
 from hsm_pool import limits
-from hsm_pool.client import (
-    audit_calls,
-    calls,
-    development_client,
-    real_clock,
-    region_findings,
-    region_pair,
-    testing_calls,
-    tokens,
-)
+from hsm_pool.client import audit_calls, calls, real_clock, region_findings, region_pair, tokens
+from hsm_pool.client.builders import testing_calls
 from hsm_pool.client.connection import Connection, NoConnection, load_running
 from hsm_pool.client.pool import Pool
 from hsm_pool.cloud.client import CloudClient
-from hsm_pool.common.atomic_write import write_atomically
-from hsm_pool.common.audit_record import AuditRecord
-from hsm_pool.common.audited_operations import Effect
+from hsm_pool.common.audit.audit_record import AuditRecord
+from hsm_pool.common.audit.audited_operations import Effect
+from hsm_pool.common.files.atomic_write import write_atomically
+from hsm_pool.data_directory import development_client
 from hsm_pool.errors import MHSMError
-from hsm_pool.node.supervision.process_facts import process_files, suspended_process_id
-from hsm_pool.tools import pending_writes
+from hsm_pool.node.process_control.process_facts import process_files, suspended_process_id
+from hsm_pool.tools.harness import pending_writes
 from hsm_pool.tools.reuse.slots import Slot
 from mhsm.audit.v1 import audit_pb2
 from mhsm.enclave.v1 import enclave_pb2

@@ -11,7 +11,7 @@ from enum import Enum
 from functools import cached_property
 from typing import Final
 
-from hsm_pool.client.testing_calls import FaultFields
+from hsm_pool.client.builders.testing_calls import FaultFields
 from hsm_pool.partition.services.testing import fault_targets
 from hsm_pool.tools.sweep.requests import ANY_NAME, Request, Run
 

@@ -13,8 +13,8 @@ from typing import Final
 
 from hsm_pool import limits
 from hsm_pool.client import tokens
+from hsm_pool.client.builders.testing_calls import FaultFields
 from hsm_pool.client.pool import Pool
-from hsm_pool.client.testing_calls import FaultFields
 from hsm_pool.errors import AccessError, MHSMError, RotationPolicyMissing
 from hsm_pool.tools.chaos.faults import FAULTS
 from hsm_pool.tools.chaos.faults.fault import ActiveFault, not_injected
@@ -22,7 +22,7 @@ from hsm_pool.tools.chaos.faults.signals import signal_victims
 from hsm_pool.tools.chaos.plan import ALL, PlanRefused
 from hsm_pool.tools.chaos.under_test import PARTITIONS, PoolUnderTest
 from hsm_pool.tools.chaos.workloads.workload import is_rejection
-from hsm_pool.tools.operator_command import mhsm
+from hsm_pool.tools.harness.operator_command import mhsm
 from mhsm.keys.v1 import keys_pb2
 
 EXPIRE_TOKENS: Final = "expire-tokens"

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from hsm_pool import limits
-from hsm_pool.client.testing_calls import FaultFields
+from hsm_pool.client.builders.testing_calls import FaultFields
 from hsm_pool.tools.chaos.plan import ALL, Plan, PlanRefused
 from hsm_pool.tools.sweep.events import DEFAULT_EVENTS
 

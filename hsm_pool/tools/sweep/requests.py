@@ -8,8 +8,8 @@ from datetime import datetime
 from functools import cached_property
 from typing import Final
 
-from hsm_pool.common.audit_record import AuditRecord
-from hsm_pool.common.audited_operations import Effect
+from hsm_pool.common.audit.audit_record import AuditRecord
+from hsm_pool.common.audit.audited_operations import Effect
 from hsm_pool.partition.services.testing import fault_targets
 
 ANY_NAME: Final = "*"

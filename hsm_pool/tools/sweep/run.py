@@ -16,19 +16,21 @@ from pathlib import Path
 from typing import Final
 
 from hsm_pool import limits, seed
-from hsm_pool.client import audit_calls, region_pair, testing_calls
+from hsm_pool.client import audit_calls, region_pair
 from hsm_pool.client.audit_records import read_records
+from hsm_pool.client.builders import testing_calls
+from hsm_pool.client.builders.testing_calls import FaultFields
 from hsm_pool.client.pool import Pool
-from hsm_pool.client.testing_calls import FaultFields
-from hsm_pool.common.audit_record import AuditRecord
+from hsm_pool.common.audit.audit_record import AuditRecord
 from hsm_pool.errors import MHSMError
 from hsm_pool.seed.policies import follow_reset
 from hsm_pool.tools.chaos.plan import PlanRefused
 from hsm_pool.tools.chaos.program_process import ProgramProcess
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
-from hsm_pool.tools.operator_command import mhsm
-from hsm_pool.tools.pending_writes import await_writes
-from hsm_pool.tools.program_runner import STDERR, STDOUT
+from hsm_pool.tools.harness.operator_command import mhsm
+from hsm_pool.tools.harness.pending_writes import await_writes
+from hsm_pool.tools.harness.program_runner import STDERR, STDOUT
+from hsm_pool.tools.harness.temporary_data import temporary_data_directory
 from hsm_pool.tools.sweep import outcomes, requests
 from hsm_pool.tools.sweep.cases import CleanRuns, Row, Skip, rows_of
 from hsm_pool.tools.sweep.outcomes import Judgment, Outcome
@@ -36,7 +38,6 @@ from hsm_pool.tools.sweep.plan import FAULTS, LOST_RESPONSE, OUTAGE, SweepPlan
 from hsm_pool.tools.sweep.requests import Request, Run
 from hsm_pool.tools.sweep.result import Case, SweepResult
 from hsm_pool.tools.sweep.table import FAILURES, accept
-from hsm_pool.tools.temporary_data import temporary_data_directory
 
 Say = Callable[[str], None]
 

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 from typing import Any
 from unittest.mock import MagicMock
 
-from hsm_pool.common.router import NoSuchMethod, NoSuchPath, Router
+from hsm_pool.common.network.router import NoSuchMethod, NoSuchPath, Router
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.api.http.connection import Connection
 from hsm_pool.partition.api.http.messages import HttpRequest, HttpResponse

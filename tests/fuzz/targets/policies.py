@@ -11,8 +11,8 @@ import orjson
 from joserfc.jwk import ECKey, OctKey, RSAKey
 
 from hsm_pool import limits
-from hsm_pool.common import jwk
 from hsm_pool.common.json_fields import JsonFields
+from hsm_pool.common.keys import jwk
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.api.rest import key_documents
 from hsm_pool.partition.core.certificates import certificate_policy

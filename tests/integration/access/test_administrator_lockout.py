@@ -11,12 +11,12 @@ import pytest
 from joserfc import jws
 
 from hsm_pool.client import tokens
+from hsm_pool.cloud.process.administrator_check import combine
+from hsm_pool.cloud.process.server import Issuer
 from hsm_pool.common import settings
-from hsm_pool.common.administrator_role import PRINCIPAL, RoleState
+from hsm_pool.common.azure.administrator_role import PRINCIPAL, RoleState
+from hsm_pool.data_directory.issuer_files import SIGNING_KEY, load_or_create_key
 from hsm_pool.errors import NotActivated, PermissionDenied
-from hsm_pool.identity.administrator_check import combine
-from hsm_pool.identity.issuer import Issuer
-from hsm_pool.identity.issuer_files import SIGNING_KEY, load_or_create_key
 from hsm_pool.partition.core.access.roles import CRYPTO_USER
 from mhsm.crypto.v1 import crypto_pb2
 from tests.support.loopback_machines import ALL

@@ -11,9 +11,10 @@ from urllib.parse import quote
 import pytest
 
 from hsm_pool import limits
-from hsm_pool.client import backups, role_calls
+from hsm_pool.client import backups
+from hsm_pool.client.builders import role_calls
 from hsm_pool.client.locations import open_location
-from hsm_pool.common import action_patterns
+from hsm_pool.common.azure import action_patterns
 from hsm_pool.errors import InvalidField, PermissionDenied
 from hsm_pool.partition.api.rest import testing_routes
 from hsm_pool.partition.services.pipeline.operations import OPERATIONS

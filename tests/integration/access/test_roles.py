@@ -24,8 +24,9 @@ from google.protobuf.message import Message
 from google.rpc import error_details_pb2
 from grpc_status import rpc_status
 
-from hsm_pool.client import backup_calls, backups
+from hsm_pool.client import backups
 from hsm_pool.client.aio import AsyncPool
+from hsm_pool.client.builders import backup_calls
 from hsm_pool.client.locations import open_location
 from hsm_pool.errors import (
     AvailabilityError,

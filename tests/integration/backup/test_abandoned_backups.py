@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from hsm_pool.client import backup_calls, backups
+from hsm_pool.client import backups
+from hsm_pool.client.builders import backup_calls
 from hsm_pool.client.locations import open_location
 from hsm_pool.errors import RestoreState
 

@@ -11,7 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from hsm_pool.client import backup_calls, backups, calls
+from hsm_pool.client import backups, calls
+from hsm_pool.client.builders import backup_calls
 from hsm_pool.client.locations import Location, open_location
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import (

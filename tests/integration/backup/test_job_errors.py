@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from hsm_pool.common.backup_job import BackupJob
-from hsm_pool.identity.backup_courier import BackupCourier, _Job
-from hsm_pool.identity.backup_work import BackupWork
+from hsm_pool.cloud.process.backup_courier import BackupCourier, _Job
+from hsm_pool.cloud.process.backup_work import BackupWork
+from hsm_pool.common.azure.backup_job import BackupJob
 from hsm_pool.partition.api.rest.errors import code_of
 from tests.support.rest_client import RestClient
 

@@ -8,8 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from hsm_pool.identity import backup_courier
-from hsm_pool.identity.backup_courier import BackupCourier, JobOverlaps, Outcome
+from hsm_pool.cloud.process import backup_courier
+from hsm_pool.cloud.process.backup_courier import BackupCourier, JobOverlaps, Outcome
 from tests.support.rest_client import RestClient
 from tests.support.running_pool import RunningPool, until
 

@@ -13,11 +13,11 @@ import pytest
 from click.testing import CliRunner, Result
 
 from hsm_pool.cli.main import mhsm
-from hsm_pool.client.development_client import object_id
-from hsm_pool.common import cloud_identity
+from hsm_pool.common.azure import cloud_identity
+from hsm_pool.data_directory.development_client import object_id
 from hsm_pool.errors import CeremonyState
 from hsm_pool.partition.core.model import PrincipalRecord, VaultRecord, principal_name
-from hsm_pool.tools import development_officers
+from hsm_pool.tools.development import development_officers
 from tests.in_process.pool import InProcessPool
 from tests.support.running_pool import TestOfficer
 

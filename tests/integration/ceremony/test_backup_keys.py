@@ -8,7 +8,8 @@ from contextlib import closing
 
 import pytest
 
-from hsm_pool.client import backup_calls, calls
+from hsm_pool.client import calls
+from hsm_pool.client.builders import backup_calls
 from hsm_pool.cloud.region_link import LinkFailed
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import BackupRefused, CeremonyState

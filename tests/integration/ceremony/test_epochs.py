@@ -12,7 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from hsm_pool.client import backup_calls, backups
+from hsm_pool.client import backups
+from hsm_pool.client.builders import backup_calls
 from hsm_pool.client.locations import open_location
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import (

@@ -11,8 +11,8 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from azure.storage.blob import generate_container_sas
 
-from hsm_pool.cloud.settings import BLOB_CA_CERTIFICATE, CA_CERTIFICATE
-from hsm_pool.node.supervision.processes import is_running
+from hsm_pool.data_directory.cloud_settings import BLOB_CA_CERTIFICATE, CA_CERTIFICATE
+from hsm_pool.node.process_control.processes import is_running
 from tests.support.azurite_process import azurite_of
 from tests.support.gateway_client import GatewayClient
 from tests.support.running_pool import mhsm, until

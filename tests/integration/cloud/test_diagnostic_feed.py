@@ -10,8 +10,9 @@ import pytest
 
 from hsm_pool.client import tokens
 from hsm_pool.cloud.diagnostics.records import Resource, to_line
-from hsm_pool.common import diagnostic_feed, timestamps
-from hsm_pool.common.audit_record import AuditRecord
+from hsm_pool.common import timestamps
+from hsm_pool.common.audit.audit_record import AuditRecord
+from hsm_pool.common.azure import diagnostic_feed
 from hsm_pool.partition.services.pipeline.operations import OPERATIONS
 from tests.support.azure_rbac import ASSIGNMENTS, READER, Principal, new_group, vault_in
 from tests.support.running_pool import until

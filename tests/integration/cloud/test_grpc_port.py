@@ -16,11 +16,11 @@ from joserfc import jwt
 from joserfc.jwk import ECKey
 
 from hsm_pool import limits
-from hsm_pool.client import development_client
 from hsm_pool.client.aio import AsyncPool
 from hsm_pool.client.connection import Connection, NoClient
 from hsm_pool.client.pool import Pool
 from hsm_pool.client.tokens import development_token
+from hsm_pool.data_directory import development_client
 from hsm_pool.errors import PermissionDenied, Unauthenticated
 from hsm_pool.node.provisioning.ports import free_ports
 from mhsm.secrets.v1 import secrets_pb2, secrets_pb2_grpc

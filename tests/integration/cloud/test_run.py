@@ -15,8 +15,8 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
+from hsm_pool.node.process_control.processes import is_running
 from hsm_pool.node.provisioning.pki import SHORT_VALIDITY, Authority
-from hsm_pool.node.supervision.processes import is_running
 from hsm_pool.partition.core.access.roles import CRYPTO_USER
 from hsm_pool.tools.chaos.checkers.secrets import Scanner
 from security_domain.encoding import decode, encode

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from hsm_pool.node.supervision.processes import is_running
+from hsm_pool.node.process_control.processes import is_running
 from tests.support.running_pool import ROOT, until
 from tests.support.unprivileged_machine import MHSM, TOKEN, USER, Machine, unprivileged_machine
 

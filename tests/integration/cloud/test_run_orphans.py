@@ -10,7 +10,7 @@ import sys
 
 import pytest
 
-from hsm_pool.node.supervision.processes import is_running
+from hsm_pool.node.process_control.processes import is_running
 from tests.support.running_pool import until
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full]

@@ -11,8 +11,8 @@ pytest.importorskip("azure.keyvault.secrets", reason="Azure's SDK is not install
 
 from joserfc import jwt
 
-from hsm_pool.common.compat_rules import RULES
-from hsm_pool.identity import issuer_files
+from hsm_pool.common.azure.compat_rules import RULES
+from hsm_pool.data_directory import issuer_files
 from hsm_pool.partition.core.access.roles import CRYPTO_USER
 from security_domain.encoding import decode
 from tests.integration.compat.programs import JSON

@@ -9,8 +9,8 @@ import pytest
 pytest.importorskip("azure.keyvault.secrets", reason="Azure's SDK is not installed (scripts/setup azure)")
 
 from hsm_pool.client.pool import Pool
-from hsm_pool.common import placeholder_text
-from hsm_pool.common.compat_rules import RULES
+from hsm_pool.common.azure import placeholder_text
+from hsm_pool.common.azure.compat_rules import RULES
 from hsm_pool.partition.core.access.roles import CRYPTO_USER
 from tests.integration.compat.programs import JSON, VALUE, Azure
 from tests.support.rest_client import RestClient

@@ -16,11 +16,11 @@ from azure.core.exceptions import HttpResponseError, ResourceNotFoundError
 from click.testing import CliRunner
 
 from hsm_pool import limits
-from hsm_pool.cli.pool import run_report
+from hsm_pool.cli.pool.programs import run_report
 from hsm_pool.cli.tools.compat_commands import compat_group
 from hsm_pool.client.pool import Pool
-from hsm_pool.cloud.settings import hosted_directory
-from hsm_pool.common.compat_rules import RULES
+from hsm_pool.common.azure.compat_rules import RULES
+from hsm_pool.data_directory.cloud_settings import hosted_directory
 from hsm_pool.errors import PermissionDenied
 from hsm_pool.partition.runtime.peer_broadcast import PeerBroadcast
 from hsm_pool.partition.services.compat import budgets

@@ -5,9 +5,9 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-from hsm_pool.cli.pool.pool_settings import new_pool
-from hsm_pool.cli.pool.up_options import PoolOptions
-from hsm_pool.client import node_settings
+from hsm_pool.cli.pool.up.pool_settings import new_pool
+from hsm_pool.cli.pool.up.up_options import PoolOptions
+from hsm_pool.data_directory import node_settings
 from hsm_pool.node.provisioning import layout, stored_options
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from hsm_pool.common.compat_rules import RULES
+from hsm_pool.common.azure.compat_rules import RULES
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 

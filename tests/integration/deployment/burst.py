@@ -15,8 +15,9 @@ from pathlib import Path
 
 import grpc
 
-from hsm_pool.client import calls, channels, tokens
+from hsm_pool.client import calls, tokens
 from hsm_pool.client.connection import load_running
+from hsm_pool.client.transport import channels
 
 _SECONDS = 180
 

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from hsm_pool.common.threads import NO_THREAD
+from hsm_pool.common.process.threads import NO_THREAD
 from tests.integration.deployment.systemd_container import PROJECT, PYTHON, booted
 from tests.support.kernel import needs_mounts
 from tests.support.running_pool import until

@@ -27,9 +27,9 @@ from grpc_status import rpc_status
 
 from hsm_pool import errors, limits
 from hsm_pool.client import calls
-from hsm_pool.client.channels import credentials
 from hsm_pool.client.errors import CallRefused, PoolUnreachable, from_rpc
 from hsm_pool.client.pool import Pool
+from hsm_pool.client.transport.channels import credentials
 from hsm_pool.errors import MHSMError
 from hsm_pool.node.provisioning.pki import Authority
 from mhsm.crypto.v1 import crypto_pb2, crypto_pb2_grpc

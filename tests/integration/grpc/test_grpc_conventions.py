@@ -12,8 +12,8 @@ import pytest
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
 
 from hsm_pool import errors, limits
-from hsm_pool.common.algorithms import ALGORITHMS
-from hsm_pool.common.key_kinds import Curve, KeyOperation, KeyType, contract_name
+from hsm_pool.common.keys.algorithms import ALGORITHMS
+from hsm_pool.common.keys.key_kinds import Curve, KeyOperation, KeyType, contract_name
 from mhsm.crypto.v1 import crypto_pb2
 from mhsm.keys.v1 import keys_pb2
 from tests.selection import default_cases

@@ -15,7 +15,7 @@ import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from hsm_pool import limits
-from hsm_pool.client.channels import credentials
+from hsm_pool.client.transport.channels import credentials
 from hsm_pool.errors import InvalidField, KeyNotUsable
 from hsm_pool.partition.services.pipeline import call as call_module
 from hsm_pool.partition.services.pipeline.admission import THREADS

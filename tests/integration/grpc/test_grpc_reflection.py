@@ -8,7 +8,7 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from google.protobuf.descriptor_pool import DescriptorPool
 from grpc_reflection.v1alpha.reflection_pb2 import ServerReflectionRequest, ServerReflectionResponse
 
-from hsm_pool.client.channels import credentials
+from hsm_pool.client.transport.channels import credentials
 from tests.support.every_method import REGIONS, SERVICES
 
 ERROR_TYPES = ("google.rpc.Status", "google.rpc.ErrorInfo", "google.rpc.RetryInfo")

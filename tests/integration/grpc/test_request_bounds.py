@@ -9,7 +9,7 @@ import pytest
 from google.protobuf.message import Message
 
 from hsm_pool import limits
-from hsm_pool.common.request_bounds import DEPTH_MAX, ITEMS_MAX, VALUES_MAX, load_json
+from hsm_pool.common.network.request_bounds import DEPTH_MAX, ITEMS_MAX, VALUES_MAX, load_json
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.api.grpc.requests import parse_request
 from mhsm.certificates.v1 import certificates_pb2

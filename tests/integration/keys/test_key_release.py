@@ -20,7 +20,7 @@ from cryptography.x509.verification import PolicyBuilder, Store
 from hsm_pool.client import calls, tokens
 from hsm_pool.client.aio import AsyncPool
 from hsm_pool.client.pool import Pool
-from hsm_pool.common import algorithms
+from hsm_pool.common.keys import algorithms
 from hsm_pool.errors import (
     DecryptionFailed,
     KeyNotUsable,

@@ -28,7 +28,7 @@ from hsm_pool.client import audit_calls, calls
 from hsm_pool.client.aio import AsyncPool
 from hsm_pool.client.errors import PoolUnreachable, SignatureInvalid
 from hsm_pool.client.pool import Pool
-from hsm_pool.common.algorithms import ALGORITHMS, Algorithm, Scheme
+from hsm_pool.common.keys.algorithms import ALGORITHMS, Algorithm, Scheme
 from hsm_pool.errors import MHSMError
 from hsm_pool.partition.core.keys import secure_wrap
 from hsm_pool.partition.core.model import Curve, KeyOperation, KeyType

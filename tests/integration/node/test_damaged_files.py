@@ -16,24 +16,24 @@ import pytest
 
 from hsm_pool.cli.common.exit_codes import Failure
 from hsm_pool.client.region_files import RegionFiles
-from hsm_pool.cloud import routes
-from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.cloud.documents import DocumentStore
 from hsm_pool.cloud.resource_manager import state
+from hsm_pool.cloud.routing import routes
 from hsm_pool.common import settings
-from hsm_pool.identity.issuer_files import load_or_create_key
-from hsm_pool.node import extension_pool
+from hsm_pool.data_directory import cloud_settings
+from hsm_pool.data_directory.issuer_files import load_or_create_key
+from hsm_pool.node.cloud import extension_pool
 from hsm_pool.node.etcd.store_disk import StoreDisk
 from hsm_pool.node.files import table
 from hsm_pool.node.files.table import Recovery
+from hsm_pool.node.node_agent import exit_notice, partition_admission
 from hsm_pool.node.provisioning import ports, stored_rest_formats
-from hsm_pool.node.supervision import exit_notice, partition_admission
 from hsm_pool.partition.audit.history import CheckpointHistory
 from hsm_pool.partition.audit.log import AuditLog
 from hsm_pool.partition.audit.witness import Witness
 from hsm_pool.partition.runtime.command_counter import CommandCounter
 from hsm_pool.partition.store.state_file import StateDirectory
-from hsm_pool.tools import development_firmware
+from hsm_pool.tools.development import development_firmware
 from tests.support.extended_pool import store_extension
 from tests.support.fabric_access import drain_now, replace_now
 from tests.support.file_damage import WAYS, damage, start_without_processes

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from hsm_pool.node.supervision.process_facts import supervisor_process_id
+from hsm_pool.node.process_control.process_facts import supervisor_process_id
 from tests.support.running_pool import SECONDS_MIN, mhsm, until
 
 pytestmark = [pytest.mark.pool, pytest.mark.full]

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from hsm_pool.client.connection import load_connection
-from hsm_pool.node.supervision.process_facts import process_files, stop_pool
+from hsm_pool.node.process_control.process_facts import process_files, stop_pool
 from hsm_pool.partition.attestation.evidence import measurement
 from security_domain.fingerprints import words
 from tests.support.kernel import needs_root
@@ -135,7 +135,9 @@ def test_other_pools_are_not_forked(tmp_path, directory):
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
 def test_an_interrupted_command_leaves_no_template_or_spare(tmp_path, directory, number):
-    waits = "from hsm_pool.cli.pool import up_command; up_command._create_pool = lambda *_: time.sleep(300)"
+    waits = (
+        "from hsm_pool.cli.pool.up import up_command; up_command._create_pool = lambda *_: time.sleep(300)"
+    )
     program = f"import time; {waits}; from hsm_pool.cli.main import main; main()"
     with Machine([], tmp_path).started(MHSM[0], "-c", program, "up", "--activate") as command:
         children = Path(f"/proc/{command.pid}/task/{command.pid}/children")

@@ -6,10 +6,10 @@ import shutil
 
 import pytest
 
-from hsm_pool.client.data_directory import ADMISSION_POLICY
-from hsm_pool.common import spare_files
+from hsm_pool.common.files import spare_files
+from hsm_pool.data_directory.pool_files import ADMISSION_POLICY
 from hsm_pool.partition.attestation import admission_policy
-from hsm_pool.tools.development_firmware import KEYS
+from hsm_pool.tools.development.development_firmware import KEYS
 from hsm_pool.tools.firmware_repository import Repository
 from tests.support.firmware import edited_sources, expire, release, versions
 from tests.support.running_pool import mhsm, until

@@ -13,11 +13,11 @@ from http.client import HTTPException
 import pytest
 
 from hsm_pool.client.pool import Pool
-from hsm_pool.common.atomic_write import fsync_path
+from hsm_pool.common.files.atomic_write import fsync_path
 from hsm_pool.errors import MHSMError
 from hsm_pool.node.files.damage import find_in_all_pools
-from hsm_pool.tools import development_officers
 from hsm_pool.tools.chaos import own_disk
+from hsm_pool.tools.development import development_officers
 from mhsm.keys.v1 import keys_pb2
 from tests.support.gateway_client import GatewayClient
 from tests.support.running_pool import PoolAccess, mhsm, until

@@ -28,11 +28,11 @@ from testcontainers.core import container as testcontainers
 from testcontainers.core.config import testcontainers_config
 
 from hsm_pool.client.connection import load_connection
-from hsm_pool.cloud import routes
-from hsm_pool.common import starting
-from hsm_pool.common.azure_hosts import GRAPH, LOGIN, RESOURCE_MANAGER
-from hsm_pool.common.backup_job import JOBS_PATH
-from hsm_pool.node.supervision.processes import is_running
+from hsm_pool.cloud.routing import routes
+from hsm_pool.common.azure.azure_hosts import GRAPH, LOGIN, RESOURCE_MANAGER
+from hsm_pool.common.azure.backup_job import JOBS_PATH
+from hsm_pool.common.health import starting
+from hsm_pool.node.process_control.processes import is_running
 from hsm_pool.testing.container import MhsmContainer
 from tests.support.local_docker import ADDRESS, LocalDocker
 from tests.support.running_pool import ROOT, SECONDS_MIN, mhsm

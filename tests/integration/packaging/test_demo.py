@@ -12,8 +12,8 @@ import pytest
 
 from hsm_pool import __version__
 from hsm_pool.client.pool import Pool
-from hsm_pool.tools.attended_pool import AttendedPool
 from hsm_pool.tools.demo import __main__ as demo
+from hsm_pool.tools.harness.attended_pool import AttendedPool
 from tests.support import tutorials
 from tests.support.running_pool import ROOT
 

@@ -12,8 +12,9 @@ from contextlib import ExitStack, closing, contextmanager
 import pytest
 
 from hsm_pool import limits
-from hsm_pool.client import calls, development_client, stubs
+from hsm_pool.client import calls, stubs
 from hsm_pool.client.tokens import development_token
+from hsm_pool.data_directory import development_client
 from hsm_pool.errors import KeyNotFound
 from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.services.pipeline.operations import Load

@@ -18,7 +18,7 @@ import pytest
 
 from hsm_pool import limits
 from hsm_pool.client import audit_calls, calls
-from hsm_pool.client.channels import credentials
+from hsm_pool.client.transport.channels import credentials
 from hsm_pool.errors import AuditUnavailable, KeyNotFound, MHSMError, NotFresh, PermissionDenied
 from hsm_pool.partition.audit import query
 from hsm_pool.partition.audit.checkpoint import Note

@@ -9,7 +9,7 @@ import pytest
 from click.testing import CliRunner
 
 from hsm_pool.cli.main import mhsm
-from hsm_pool.cli.pool.run_report import explain_denials
+from hsm_pool.cli.pool.programs.run_report import explain_denials
 from hsm_pool.console.clients import Clients
 from hsm_pool.errors import KeyNotFound
 from hsm_pool.partition.services.vaults.diagnostics import read_page

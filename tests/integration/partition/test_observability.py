@@ -16,7 +16,7 @@ from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 from opentelemetry.proto.collector.trace.v1 import trace_service_pb2_grpc
 from prometheus_client.parser import text_string_to_metric_families
 
-from hsm_pool.client.channels import credentials
+from hsm_pool.client.transport.channels import credentials
 from hsm_pool.errors import KeyNotFound, PermissionDenied
 from mhsm.keys.v1 import keys_pb2
 from mhsm.pool.v1 import pool_pb2, pool_pb2_grpc

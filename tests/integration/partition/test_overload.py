@@ -24,9 +24,9 @@ from grpc_status import rpc_status
 from prometheus_client.parser import text_string_to_metric_families
 
 from hsm_pool import limits
-from hsm_pool.client.channels import credentials
 from hsm_pool.client.connection import ClientIdentity
 from hsm_pool.client.errors import from_rpc
+from hsm_pool.client.transport.channels import credentials
 from hsm_pool.common import settings
 from hsm_pool.errors import CommitUnknown, NotFresh, Overloaded, StoreUnavailable
 from hsm_pool.partition.core.access.roles import CRYPTO_OFFICER, CRYPTO_USER

@@ -12,13 +12,14 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from hsm_pool import seed
-from hsm_pool.client import audit_calls, backups, batch_calls, secret_calls, tokens
+from hsm_pool.client import audit_calls, backups, batch_calls, tokens
+from hsm_pool.client.builders import secret_calls
 from hsm_pool.client.errors import from_status
 from hsm_pool.client.locations import open_location
-from hsm_pool.common.atomic_write import write_atomically
-from hsm_pool.common.azure_policy import pool_policy
-from hsm_pool.common.azure_policy.pool_policy import PoolPolicy
-from hsm_pool.common.resource_ids import ResourceId
+from hsm_pool.common.azure.azure_policy import pool_policy
+from hsm_pool.common.azure.azure_policy.pool_policy import PoolPolicy
+from hsm_pool.common.azure.resource_ids import ResourceId
+from hsm_pool.common.files.atomic_write import write_atomically
 from hsm_pool.errors import DisallowedByPolicy, VersionsDiffer
 from hsm_pool.partition.store import record_levels
 from hsm_pool.partition.store.peers import Peers

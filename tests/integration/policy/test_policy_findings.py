@@ -3,7 +3,7 @@
 import pytest
 
 from hsm_pool import seed
-from hsm_pool.cli.pool.run_report import summarize_findings
+from hsm_pool.cli.pool.programs.run_report import summarize_findings
 from hsm_pool.testing import findings
 from hsm_pool.testing.managed_hsm import ManagedHSM
 from hsm_pool.testing.session import Session

@@ -9,10 +9,11 @@ import time
 import pytest
 
 from hsm_pool import limits, seed
-from hsm_pool.client import audit_calls, data_directory, tokens
+from hsm_pool.client import audit_calls, tokens
 from hsm_pool.client.pool import Pool
 from hsm_pool.cloud.client import CloudClient
-from hsm_pool.common.azure_policy.model import DEFINITIONS_PATH, FACTS_PATH
+from hsm_pool.common.azure.azure_policy.model import DEFINITIONS_PATH, FACTS_PATH
+from hsm_pool.data_directory import pool_files
 from hsm_pool.errors import DisallowedByPolicy, VersionsDiffer
 from hsm_pool.partition.audit.record import timestamp
 from hsm_pool.partition.core.access.resource_scopes import DEFAULT_GROUP
@@ -191,7 +192,7 @@ def test_a_start_removes_only_the_exclusions_that_release_1_1_left(testing_pool)
     governance = Governance(testing_pool)
     assignment = governance.assign(SECRET_EXPIRY, ["own", DEFAULT_GROUP], effect="Deny")
     own, leftover = assignment["properties"]["notScopes"]
-    journal = testing_pool.directory / data_directory.SEED_EXCLUSIONS
+    journal = testing_pool.directory / pool_files.SEED_EXCLUSIONS
     journal.write_text(json.dumps({assignment["id"]: [leftover], f"{assignment['id']}-deleted": [leftover]}))
     violations, gaps = governance.report()
     assert (violations, len(gaps)) == ([], 1)

@@ -11,9 +11,9 @@ import pytest
 
 from hsm_pool.client import region_files
 from hsm_pool.errors import KeyNotFound, PartitionStarting, RegionState
-from hsm_pool.node.supervision.process_facts import process_files, supervisor_process_id
-from hsm_pool.node.supervision.processes import is_running
-from hsm_pool.node.supervision.region_state import REGION_FILE
+from hsm_pool.node.process_control.process_facts import process_files, supervisor_process_id
+from hsm_pool.node.process_control.processes import is_running
+from hsm_pool.node.provisioning.region_state import REGION_FILE
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
 from tests.support.extended_pool import REGION, ExtendedPool
 from tests.support.gateway_client import GatewayClient

@@ -13,10 +13,10 @@ import pytest
 
 from hsm_pool.cloud.region_controls import Regions
 from hsm_pool.cloud.region_link import LinkFailed, RegionLink
-from hsm_pool.common import inner_channels
+from hsm_pool.common.network import inner_channels
 from hsm_pool.common.settings import Identity
+from hsm_pool.node.process_control.process_facts import process_files
 from hsm_pool.node.provisioning.ports import client_endpoints
-from hsm_pool.node.supervision.process_facts import process_files
 from hsm_pool.partition.core.access.roles import CRYPTO_USER
 from hsm_pool.tools.chaos.checkers.secrets import Scanner, files_under
 from mhsm.region.v1 import region_pb2

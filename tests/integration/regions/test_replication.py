@@ -8,11 +8,12 @@ import uuid
 import grpc
 import pytest
 
-from hsm_pool.client import backups, locations, testing_calls
+from hsm_pool.client import backups, locations
+from hsm_pool.client.builders import testing_calls
 from hsm_pool.client.calls import Call
 from hsm_pool.cloud.region_link import LinkFailed
-from hsm_pool.common import inner_channels
-from hsm_pool.common.rpc_errors import from_rpc
+from hsm_pool.common.network import inner_channels
+from hsm_pool.common.network.rpc_errors import from_rpc
 from hsm_pool.errors import (
     EvidenceRefused,
     KeyNotFound,
@@ -20,7 +21,7 @@ from hsm_pool.errors import (
     PermissionDenied,
     RegionState,
 )
-from hsm_pool.node.supervision import region_state
+from hsm_pool.node.provisioning import region_state
 from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.model import REGION
 from hsm_pool.partition.core.regions import catch_up

@@ -11,10 +11,10 @@ from typing import Any
 
 import pytest
 
-from hsm_pool.common.cloud_identity import PURGE_PROTECTION_FILE
-from hsm_pool.common.key_kinds import Curve, KeyType
+from hsm_pool.common.azure.cloud_identity import PURGE_PROTECTION_FILE
+from hsm_pool.common.keys.key_kinds import Curve, KeyType
 from hsm_pool.errors import PurgeProtected
-from hsm_pool.node.supervision.local_cloud import request_purge_protection
+from hsm_pool.node.cloud.local_cloud import request_purge_protection
 from hsm_pool.partition.core.model import POOL
 from hsm_pool.partition.runtime.jobs.housekeeping import Housekeeper
 from tests.in_process.pool import InProcessPool

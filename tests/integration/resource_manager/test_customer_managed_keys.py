@@ -9,7 +9,7 @@ import pytest
 
 from hsm_pool.cloud.resource_manager.key_client import Cause, KeyProblem
 from hsm_pool.errors import InvalidField
-from hsm_pool.node.supervision.firewall_files import FirewallFiles
+from hsm_pool.node.cloud.firewall_files import FirewallFiles
 from hsm_pool.partition.core.access.roles import CRYPTO_USER
 from tests.support.vault_site import PLACED, WITH_IDENTITY, Site
 

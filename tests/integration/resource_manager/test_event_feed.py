@@ -13,10 +13,10 @@ import pytest
 
 from hsm_pool import limits
 from hsm_pool.client import backups, tokens
+from hsm_pool.client.azure.vault_events import EventReader, EventsUnavailable
 from hsm_pool.client.locations import open_location
 from hsm_pool.client.pool import Pool
-from hsm_pool.client.vault_events import EventReader, EventsUnavailable
-from hsm_pool.common import event_feed
+from hsm_pool.common.azure import event_feed
 from hsm_pool.partition.store.idleness import Idleness
 from hsm_pool.partition.store.peers import Peers
 from hsm_pool.testing.events import Events

@@ -17,7 +17,7 @@ from hsm_pool.cloud.messages import Request
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
 from hsm_pool.cloud.resource_manager.providers.recorded import WrittenTypes
 from hsm_pool.cloud.resource_manager.stored import NO_EFFECT_HEADER
-from hsm_pool.common.resource_ids import ResourceId
+from hsm_pool.common.azure.resource_ids import ResourceId
 from hsm_pool.errors import InvalidField
 from tests.support.azure_rbac import SECRETS_USER, Principal
 from tests.support.rest_client import RestClient

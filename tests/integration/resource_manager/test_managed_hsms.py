@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from hsm_pool.node.supervision.process_facts import supervisor_process_id
-from hsm_pool.node.supervision.processes import is_running
+from hsm_pool.node.process_control.process_facts import supervisor_process_id
+from hsm_pool.node.process_control.processes import is_running
 from tests.support.rest_client import DOWNLOAD, download_body
 from tests.support.running_pool import mhsm, until
 from tests.support.second_hsm import SECOND, SecondHsm

@@ -10,9 +10,9 @@ import pytest
 from hsm_pool.cloud.messages import Response
 from hsm_pool.cloud.resource_manager import state
 from hsm_pool.cloud.resource_manager.providers import private_endpoints
-from hsm_pool.common import firewall
+from hsm_pool.common.azure import firewall
 from hsm_pool.errors import InvalidField
-from hsm_pool.node.supervision.firewall_files import FirewallFiles
+from hsm_pool.node.cloud.firewall_files import FirewallFiles
 from tests.support.endpoint_site import (
     BLOCKED,
     CONTRIBUTOR,

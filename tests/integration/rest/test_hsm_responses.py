@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from hsm_pool.common.key_kinds import KeyOperation
+from hsm_pool.common.keys.key_kinds import KeyOperation
 from hsm_pool.partition.store import record_levels
 from hsm_pool.tools.external_key_manager.pool_side import PoolSide
 from security_domain.encoding import encode

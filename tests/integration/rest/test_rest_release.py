@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import padding
 
 from hsm_pool.client import tokens
-from hsm_pool.common import development_authority
+from hsm_pool.common.azure import development_authority
 from security_domain.encoding import decode, encode
 from tests.support.released_keys import ENVIRONMENT, JWK, unwrap_released_key
 from tests.support.rest_client import RestClient

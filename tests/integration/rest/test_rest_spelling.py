@@ -13,8 +13,8 @@ from unittest.mock import MagicMock
 import pytest
 from joserfc.jwk import ECKey
 
-from hsm_pool.common.backup_job import BackupJob
-from hsm_pool.common.router import Router
+from hsm_pool.common.azure.backup_job import BackupJob
+from hsm_pool.common.network.router import Router
 from hsm_pool.partition.api.rest.resource_routes import ResourceRoutes
 from hsm_pool.partition.api.rest.server import all_routes, all_vault_routes
 from hsm_pool.partition.core.access.vault_access import SECRETS_USER

@@ -14,12 +14,12 @@ from pathlib import Path
 from urllib.request import Request, urlopen
 
 from hsm_pool import seed
+from hsm_pool.client.azure.vault_events import EventReader
 from hsm_pool.client.connection import load_running
 from hsm_pool.client.pool import Pool
-from hsm_pool.client.vault_events import EventReader
 from hsm_pool.cloud.client import CloudClient
 from hsm_pool.errors import DisallowedByPolicy
-from hsm_pool.node.supervision.processes import state_of
+from hsm_pool.node.process_control.processes import state_of
 
 DIRECTORY = Path(os.environ["MHSM_DATA_DIR"])
 SECRET = "vaults/kv1/secrets/password"

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError
 from hsm_pool.node import readiness
-from hsm_pool.node.supervision.process_facts import supervisor_process_id
+from hsm_pool.node.process_control.process_facts import supervisor_process_id
 from tests.integration.status import sites
 from tests.integration.status.scripted_operator import Ending, Operator, WrongAdvice, read_findings
 from tests.integration.status.states import STATES, Stage

@@ -9,7 +9,7 @@ import time
 from enum import Enum
 
 from hsm_pool.cli.common.exit_codes import LOCKED, UNREACHABLE
-from hsm_pool.node.supervision.process_facts import supervisor_process_id
+from hsm_pool.node.process_control.process_facts import supervisor_process_id
 from tests.support.loopback_machines import ALL
 from tests.support.retries import report_retry
 from tests.upgrade.stored_pool import ACTIVATION

@@ -9,8 +9,8 @@ from dataclasses import replace
 
 from hsm_pool.client.connection import load_connection
 from hsm_pool.node.etcd.etcd_binary import find_etcd
+from hsm_pool.node.process_control.process_facts import signal_own, supervisor_process_id
 from hsm_pool.node.provisioning import ports
-from hsm_pool.node.supervision.process_facts import signal_own, supervisor_process_id
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
 from tests.support.loopback_machines import ALL, LoopbackMachines, copy
 from tests.support.running_pool import ROOT, until

@@ -25,11 +25,11 @@ from unittest import mock
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
-from hsm_pool.client import backup_calls
+from hsm_pool.client.builders import backup_calls
 from hsm_pool.client.connection import load_connection
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError
-from hsm_pool.node.supervision.process_facts import signal_own
+from hsm_pool.node.process_control.process_facts import signal_own
 from hsm_pool.partition.runtime import backup_keys
 from hsm_pool.tools.chaos.faults import FAULTS
 from hsm_pool.tools.chaos.moved_clock import moved_clock

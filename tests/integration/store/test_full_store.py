@@ -15,7 +15,7 @@ from pathlib import Path
 import grpc
 import pytest
 
-from hsm_pool.cli.pool.pool_start import PoolStart
+from hsm_pool.cli.pool.up.pool_start import PoolStart
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError, StoreFull
 from mhsm.etcd.v3 import rpc_pb2, rpc_pb2_grpc

@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 
 from hsm_pool import limits, seed
-from hsm_pool.client import audit_calls, batch_calls, calls, secret_calls
+from hsm_pool.client import audit_calls, batch_calls, calls
+from hsm_pool.client.builders import secret_calls
 from hsm_pool.client.calls import Call
 from hsm_pool.client.errors import from_status
 from hsm_pool.errors import InvalidField, LimitExceeded, PayloadTooLarge, PermissionDenied

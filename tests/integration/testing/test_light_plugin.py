@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from hsm_pool.common import azure_hosts
-from hsm_pool.node.supervision.process_facts import process_files
+from hsm_pool.common.azure import azure_hosts
+from hsm_pool.node.process_control.process_facts import process_files
 from hsm_pool.seed.model import POLICY_PRESETS
 from hsm_pool.testing.plugin import hooks
 from hsm_pool.tools.reuse import reaper

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from hsm_pool.node.supervision.process_facts import process_files
+from hsm_pool.node.process_control.process_facts import process_files
 from tests.support.light_plugin import SETTINGS
 from tests.support.running_pool import ROOT, until
 from tests.support.unprivileged_machine import Machine, unprivileged_machine

@@ -15,7 +15,8 @@ import pytest
 from hsm_pool import seed
 from hsm_pool.cli.common.failures import failure_of
 from hsm_pool.cli.pool import apply_command
-from hsm_pool.client import audit_calls, backups, secret_calls, testing_calls
+from hsm_pool.client import audit_calls, backups
+from hsm_pool.client.builders import secret_calls, testing_calls
 from hsm_pool.client.locations import open_location
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import InvalidField, KeyNotFound, MHSMError, PermissionDenied, VaultNotFound

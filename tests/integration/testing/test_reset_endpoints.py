@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from hsm_pool.cloud.messages import Response
-from hsm_pool.cloud.private_sign_in import PrivateSignIn
-from hsm_pool.identity.issuer import SIGNING_KEY, load_or_create_key
+from hsm_pool.cloud.process.server import SIGNING_KEY, load_or_create_key
+from hsm_pool.cloud.sign_in.private_sign_in import PrivateSignIn
 from tests.support.gateway_client import MANAGEMENT, GatewayClient
 from tests.support.running_pool import until
 

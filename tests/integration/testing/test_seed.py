@@ -9,7 +9,8 @@ from typing import Any
 import pytest
 
 from hsm_pool import seed
-from hsm_pool.client import audit_calls, development_client
+from hsm_pool.client import audit_calls
+from hsm_pool.data_directory import development_client
 from hsm_pool.errors import PermissionDenied
 from mhsm.audit.v1 import audit_pb2
 from tests.in_process.pool import InProcessPool

@@ -8,9 +8,9 @@ import pytest
 from joserfc.jwk import RSAKey
 
 from hsm_pool import seed
-from hsm_pool.client import development_client
 from hsm_pool.cloud.client import CloudClient
-from hsm_pool.common.azure_hosts import GRAPH
+from hsm_pool.common.azure.azure_hosts import GRAPH
+from hsm_pool.data_directory import development_client
 
 SEEDED = "https://cluster.example/a&b=c/"
 OTHER = "https://other.example"

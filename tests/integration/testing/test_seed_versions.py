@@ -9,7 +9,8 @@ import pytest
 from cryptography.hazmat.primitives.keywrap import aes_key_wrap
 
 from hsm_pool import seed
-from hsm_pool.client import calls, testing_calls
+from hsm_pool.client import calls
+from hsm_pool.client.builders import testing_calls
 from hsm_pool.errors import InvalidField, LimitExceeded, RegionState
 from hsm_pool.partition.api.grpc import convert
 from tests.in_process.regions import InProcessRegions

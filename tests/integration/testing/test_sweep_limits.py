@@ -10,7 +10,7 @@ import pytest
 
 from hsm_pool import limits
 from hsm_pool.client.tokens import development_token
-from hsm_pool.node.supervision.processes import is_running
+from hsm_pool.node.process_control.processes import is_running
 from hsm_pool.tools.chaos import Plan
 from hsm_pool.tools.chaos.plan import PlanRefused
 from hsm_pool.tools.sweep import service

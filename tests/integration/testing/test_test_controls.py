@@ -15,10 +15,11 @@ from typing import TYPE_CHECKING, Any, cast
 import pytest
 from cryptography import x509
 
-from hsm_pool.client import audit_calls, calls, stubs, testing_calls
+from hsm_pool.client import audit_calls, calls, stubs
+from hsm_pool.client.builders import testing_calls
 from hsm_pool.client.errors import NoResponse, PoolUnreachable
 from hsm_pool.client.pool import Pool
-from hsm_pool.common.audit_record import AuditRecord
+from hsm_pool.common.audit.audit_record import AuditRecord
 from hsm_pool.errors import (
     CommitUnknown,
     DeletedKeyNotFound,

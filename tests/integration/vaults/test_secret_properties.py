@@ -14,7 +14,7 @@ from click.testing import CliRunner
 from hsm_pool import seed
 from hsm_pool.cli.main import mhsm
 from hsm_pool.client.pool import Pool
-from hsm_pool.common.secret_properties import PROPERTIES, Property, SecretProperties
+from hsm_pool.common.azure.secret_properties import PROPERTIES, Property, SecretProperties
 from hsm_pool.console.clients import Clients
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.core.model import ObjectVersion, SecretPayload

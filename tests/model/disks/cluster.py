@@ -13,7 +13,7 @@ from functools import cache, lru_cache
 from itertools import permutations
 from typing import NamedTuple
 
-from hsm_pool.common.disk_reports import DiskVersion, PeerView
+from hsm_pool.common.health.disk_reports import DiskVersion, PeerView
 from hsm_pool.node.etcd import disk_rule
 from hsm_pool.node.etcd.disk_rule import Disk, LogMark, Membership, Record, State
 

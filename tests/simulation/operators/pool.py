@@ -11,8 +11,10 @@ from fabric_controller import settings as fabric_settings
 from fabric_controller.enclave_client import EnclaveClient
 from fabric_controller.journal import Journal
 from fabric_controller.observe import PoolSnapshot, initial_snapshot, observe
-from hsm_pool.client.data_directory import OWNER_ROOT, PLATFORM_ROOT
-from hsm_pool.common import region, settings, spare_files
+from hsm_pool.common import settings
+from hsm_pool.common.azure import region
+from hsm_pool.common.files import spare_files
+from hsm_pool.data_directory.pool_files import OWNER_ROOT, PLATFORM_ROOT
 from hsm_pool.node.provisioning.layout import NewPool, provision
 from tests.simulation import stand_ins
 from tests.simulation.operators.node import Node

@@ -6,8 +6,8 @@ import py_compile
 
 import pytest
 
-from hsm_pool.cli.pool import bytecode
-from hsm_pool.node.supervision import trial_import
+from hsm_pool.cli.pool.up import bytecode
+from hsm_pool.node.process_control import trial_import
 
 
 @pytest.fixture

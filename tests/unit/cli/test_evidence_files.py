@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from hsm_pool.cli.security_domain.evidence_files import AnchorOptions, Anchors
-from hsm_pool.client import data_directory
+from hsm_pool.data_directory import pool_files
 from hsm_pool.errors import EvidenceRefused, FirmwareRefused
 from hsm_pool.partition.attestation import admission_policy as admission
 from hsm_pool.partition.attestation.verifier import Expected
@@ -30,8 +30,8 @@ def directory(tmp_path: Path, pool: TestPool) -> Path:
     """A data directory whose nodes have verified firmware versions 1 and 2."""
     directory = tmp_path / "data"
     for name, root in (
-        (data_directory.PLATFORM_ROOT, pool.platform_root),
-        (data_directory.OWNER_ROOT, pool.owner_root),
+        (pool_files.PLATFORM_ROOT, pool.platform_root),
+        (pool_files.OWNER_ROOT, pool.owner_root),
     ):
         (directory / name).parent.mkdir(parents=True, exist_ok=True)
         (directory / name).write_bytes(root.certificate_pem)
@@ -71,7 +71,7 @@ def test_firmware_below_the_floor_of_any_node_is_refused(
     Slots(directory / "nodes/2/firmware").raise_floor(2)
     for given in (None, policy):
         assert admitted(pool, Anchors.load(directory, AnchorOptions(policy=given))) == [2]
-    roots = (directory / data_directory.PLATFORM_ROOT, directory / data_directory.OWNER_ROOT)
+    roots = (directory / pool_files.PLATFORM_ROOT, directory / pool_files.OWNER_ROOT)
     elsewhere = Anchors.load(tmp_path / "elsewhere", AnchorOptions(*roots, policy))
     assert admitted(pool, elsewhere) == [1, 2], "without the directory the policy says it all"
 

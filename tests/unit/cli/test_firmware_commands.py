@@ -11,10 +11,10 @@ import pytest
 from click.testing import CliRunner, Result
 
 from hsm_pool.cli.main import mhsm
-from hsm_pool.node.supervision.firmware_renewal import renew_if_due
+from hsm_pool.node.supervisor.firmware_renewal import renew_if_due
 from hsm_pool.partition.firmware.update import FirmwareSource
 from hsm_pool.tools import firmware_repository as repository_module
-from hsm_pool.tools.development_firmware import KEYS
+from hsm_pool.tools.development.development_firmware import KEYS
 from tests.support.firmware import expire
 
 

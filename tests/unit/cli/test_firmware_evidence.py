@@ -12,7 +12,7 @@ import pytest
 from hsm_pool.cli.common.runner import failure_of
 from hsm_pool.cli.security_domain import evidence_files
 from hsm_pool.cli.security_domain.evidence_files import AnchorOptions, Anchors
-from hsm_pool.client import data_directory
+from hsm_pool.data_directory import pool_files
 from hsm_pool.errors import EvidenceRefused, FirmwareRefused
 from hsm_pool.partition.attestation.verifier import Expected
 from hsm_pool.tools import firmware_repository
@@ -72,8 +72,8 @@ def test_only_an_expired_copy_causes_a_warning(elsewhere: Elsewhere, age_days: i
 
 def test_listed_firmware_below_the_floor_is_rejected(elsewhere: Elsewhere, monkeypatch) -> None:
     directory = elsewhere.directory
-    (directory / data_directory.OWNER_ROOT).parent.mkdir()
-    (directory / "owner.crt").rename(directory / data_directory.OWNER_ROOT)
+    (directory / pool_files.OWNER_ROOT).parent.mkdir()
+    (directory / "owner.crt").rename(directory / pool_files.OWNER_ROOT)
     monkeypatch.setattr(evidence_files, "security_version_floor", lambda _: 99)
     trust = AnchorOptions(directory / "platform.crt", firmware_repository=elsewhere.publisher.directory)
     with pytest.raises(EvidenceRefused, match="below the pool's minimum"):

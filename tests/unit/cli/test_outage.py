@@ -10,11 +10,11 @@ import pytest
 from click.testing import CliRunner
 
 from hsm_pool.cli.pool import status_command
-from hsm_pool.cli.pool.start_readiness import Readiness
+from hsm_pool.cli.pool.up.start_readiness import Readiness
 from hsm_pool.client import calls
 from hsm_pool.client.pool import Pool
-from hsm_pool.common.fault_cause import FaultCause
-from hsm_pool.common.member_health import MemberHealth
+from hsm_pool.common.health.fault_cause import FaultCause
+from hsm_pool.common.health.member_health import MemberHealth
 from hsm_pool.partition.runtime.health_checks import HealthChecks
 from hsm_pool.status import firmware, inspection
 from hsm_pool.status.causes import cause_of

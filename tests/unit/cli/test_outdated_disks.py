@@ -7,7 +7,7 @@ import json
 import pytest
 
 from hsm_pool.cli.common.exit_codes import Failure
-from hsm_pool.cli.pool import damaged_files
+from hsm_pool.cli.pool.up import damaged_files
 from tests.support import member_logs
 from tests.support.loopback_machines import LoopbackMachines
 

@@ -14,10 +14,10 @@ from pathlib import Path
 
 import pytest
 
-from hsm_pool.cli.pool.pool_start import NotStarted, PoolStart
+from hsm_pool.cli.pool.up.pool_start import NotStarted, PoolStart
 from hsm_pool.client.connection import PoolElsewhere
-from hsm_pool.node.supervision.process_facts import stop_pool, suspended_process_id
-from hsm_pool.node.supervision.processes import state_of
+from hsm_pool.node.process_control.process_facts import stop_pool, suspended_process_id
+from hsm_pool.node.process_control.processes import state_of
 from hsm_pool.tools import chaos
 from tests.support.running_pool import until
 from tests.unit.tools.ceremony_runner.helpers import make_administrator

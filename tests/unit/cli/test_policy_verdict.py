@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from hsm_pool.cli.tools.policy_commands import _lines
-from hsm_pool.tools.policy_report import Report
+from hsm_pool.tools.policy.policy_report import Report
 
 
 @pytest.mark.parametrize(

@@ -17,13 +17,13 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-from hsm_pool.cli.pool import pool_settings, pool_start, up_command
-from hsm_pool.cli.pool.pool_start import NotStarted, PoolStart
-from hsm_pool.cli.pool.up_options import PoolOptions
+from hsm_pool.cli.pool.up import pool_settings, pool_start, up_command
+from hsm_pool.cli.pool.up.pool_start import NotStarted, PoolStart
+from hsm_pool.cli.pool.up.up_options import PoolOptions
+from hsm_pool.node.process_control import partition_states
 from hsm_pool.node.provisioning import layout
 from hsm_pool.node.provisioning.layout import NewPool, provision
 from hsm_pool.node.provisioning.ports import endpoints_in
-from hsm_pool.node.supervision import partition_states
 
 NEW = NewPool(attended=False, recoverable_days=7, etcd_binary="/etcd")
 _SUPERVISOR = """

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from hsm_pool.cli.pool import pool_start, start_failures
-from hsm_pool.cli.pool.pool_start import NotStarted
+from hsm_pool.cli.pool.up import pool_start, start_failures
+from hsm_pool.cli.pool.up.pool_start import NotStarted
 from hsm_pool.client.connection import load_connection
 from hsm_pool.node.provisioning import ports
 from hsm_pool.status import process_failures

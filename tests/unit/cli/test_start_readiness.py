@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from hsm_pool.cli.pool import pool_start, start_readiness
+from hsm_pool.cli.pool.up import pool_start, start_readiness
 from hsm_pool.client.errors import PoolUnreachable
 from hsm_pool.client.pool import Pool
-from hsm_pool.common.probes import ConnectionFault
+from hsm_pool.common.network.probes import ConnectionFault
 from hsm_pool.status import reachability
 from mhsm.pool.v1.pool_pb2 import GetPartitionStatusResponse
 

@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from hsm_pool.cli.common.exit_codes import Failure
-from hsm_pool.cli.pool import task_limit
+from hsm_pool.cli.pool.up import task_limit
 
 
 @pytest.mark.parametrize("controller", ["", "pids"])
@@ -44,7 +44,7 @@ def test_the_limit_is_named(tmp_path, monkeypatch, controller, parent, own, coun
 
 CALL_WITHOUT_NEW_THREADS = """
 import grpc, os, pathlib, resource, socket
-from hsm_pool.cli.pool import task_limit
+from hsm_pool.cli.pool.up import task_limit
 
 task_limit._watched_cgroups = lambda: {pathlib.Path("/missing"): 300}
 silent = socket.create_server(("127.0.0.1", 0))

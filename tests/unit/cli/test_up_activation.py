@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from hsm_pool.cli.pool import up_command
-from hsm_pool.tools import development_officers
+from hsm_pool.cli.pool.up import up_command
+from hsm_pool.tools.development import development_officers
 from mhsm.enclave.v1.enclave_pb2 import PARTITION_STATE_LOCKED as LOCKED
 from mhsm.enclave.v1.enclave_pb2 import PARTITION_STATE_PROVISIONED as PROVISIONED
 from mhsm.enclave.v1.enclave_pb2 import PARTITION_STATE_SERVING as SERVING

@@ -11,8 +11,8 @@ import pytest
 from click.testing import CliRunner
 
 from hsm_pool.cli.common.options import data_directory_option
-from hsm_pool.cli.pool import up_report
-from hsm_pool.cli.pool.pool_start import PoolStart
+from hsm_pool.cli.pool.up import up_report
+from hsm_pool.cli.pool.up.pool_start import PoolStart
 from hsm_pool.node.provisioning.layout import ExternalIssuer, NewPool, provision
 from mhsm.enclave.v1 import enclave_pb2
 

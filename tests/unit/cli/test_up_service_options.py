@@ -9,10 +9,9 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
-from hsm_pool.cli.pool import pool_start, up_command
-from hsm_pool.client import development_client
-from hsm_pool.cloud import settings
-from hsm_pool.common import starting
+from hsm_pool.cli.pool.up import pool_start, up_command
+from hsm_pool.common.health import starting
+from hsm_pool.data_directory import cloud_settings, development_client
 from hsm_pool.node.provisioning.layout import NewPool, provision
 
 SECRET = "0123456789abcdef"
@@ -31,7 +30,7 @@ def up(directory: Path, *options: str, **variables: str) -> Result:
 
 
 def test_an_exposed_gateway_cannot_allow_hosts(directory: Path) -> None:
-    assert not settings.load(directory).is_exposed
+    assert not cloud_settings.load(directory).is_exposed
     assert up(directory, "--allow-host", "a.test").exit_code == 0
     assert "cannot forward" in up(directory, MHSM_LISTEN="127.0.0.2").stderr
     assert up(directory, "--allow-host", "none", MHSM_LISTEN="127.0.0.2").exit_code == 0
@@ -52,7 +51,7 @@ def test_invalid_options_change_nothing(directory: Path) -> None:
         result = up(directory, *options)
         assert result.exit_code
         assert message in result.stderr
-    assert settings.load(directory) == settings.CloudSettings()
+    assert cloud_settings.load(directory) == cloud_settings.CloudSettings()
 
 
 @pytest.mark.exhaustive

@@ -8,7 +8,7 @@ import click
 import pytest
 from click.core import ParameterSource
 
-from hsm_pool.cli.pool.up_command import up
+from hsm_pool.cli.pool.up.up_command import up
 
 
 def given(monkeypatch: pytest.MonkeyPatch, *arguments: str, **variables: str) -> dict[str, Any]:

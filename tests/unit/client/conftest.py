@@ -9,9 +9,10 @@ from typing import Any
 
 import pytest
 
-from hsm_pool.client import calls, channels, hedged_call, hedging
+from hsm_pool.client import calls
 from hsm_pool.client.aio import AsyncPool
 from hsm_pool.client.pool import Pool
+from hsm_pool.client.transport import channels, hedged_call, hedging
 from tests.support.running_pool import CHANNEL_OPTIONS
 from tests.unit.client.protocol_server import Servers
 

@@ -16,7 +16,7 @@ pytest.importorskip("azure.storage.blob", reason="installed with the product")
 
 from azure.core.credentials import AzureSasCredential
 
-from hsm_pool.client.azure_blobs import BlobFolder, parse_url
+from hsm_pool.client.azure.azure_blobs import BlobFolder, parse_url
 from hsm_pool.errors import InvalidField, KeyExists
 
 pytestmark = pytest.mark.slow
@@ -113,7 +113,7 @@ class _Storage(BaseHTTPRequestHandler):
 
 def test_a_blob_write_succeeds_when_the_first_response_is_lost(monkeypatch: pytest.MonkeyPatch) -> None:
     """The SDK retries and learns that the blob exists, because its first request wrote it."""
-    monkeypatch.setattr("hsm_pool.client.azure_blobs._PAUSE_SECONDS", 0)
+    monkeypatch.setattr("hsm_pool.client.azure.azure_blobs._PAUSE_SECONDS", 0)
     with HTTPServer(("127.0.0.1", 0), _Storage) as server:
         thread = threading.Thread(target=server.serve_forever, args=(0.01,))
         thread.start()

@@ -9,7 +9,7 @@ from pathlib import Path
 import certifi
 import pytest
 
-from hsm_pool.client.azure_environment import write_authorities
+from hsm_pool.client.azure.azure_environment import write_authorities
 
 _AT_ONCE = 8
 _ROUNDS = 10

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from hsm_pool.client import ca_bundles
+from hsm_pool.client.azure import ca_bundles
 from hsm_pool.testing import in_container
 from hsm_pool.testing.plugin import host_files
 

@@ -9,12 +9,12 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from hsm_pool import limits
-from hsm_pool.client import call_queue
 from hsm_pool.client.aio import AsyncPool
-from hsm_pool.client.call_queue import IN_FLIGHT_MAX, CallQueue, Ticket
 from hsm_pool.client.errors import NoResponse, PoolClosed
 from hsm_pool.client.pool import Pool, _Events
-from hsm_pool.client.retry import RetryCounts
+from hsm_pool.client.transport import call_queue
+from hsm_pool.client.transport.call_queue import IN_FLIGHT_MAX, CallQueue, Ticket
+from hsm_pool.client.transport.retry import RetryCounts
 from hsm_pool.errors import Overloaded
 
 SIGN = ("keys/k", "RS256", bytes(32))

@@ -16,7 +16,7 @@ from hsm_pool.client.aio import AsyncPool
 from hsm_pool.client.connection import NoConnection, default_data_directory, load_connection
 from hsm_pool.client.errors import CallIndefinite, CallRefused, PoolUnreachable, from_rpc
 from hsm_pool.client.pool import Pool
-from hsm_pool.client.retry import UNHEALTHY_SECONDS, Attempts, RetryCounts, Rotation, retriable
+from hsm_pool.client.transport.retry import UNHEALTHY_SECONDS, Attempts, RetryCounts, Rotation, retriable
 from hsm_pool.errors import BY_REASON, MHSMError
 from hsm_pool.partition.api.grpc.errors import error_status
 

@@ -15,18 +15,19 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from azure.core.credentials import AccessToken, AccessTokenInfo
 
-from hsm_pool.client import token_cache
 from hsm_pool.client.aio import AsyncPool
 from hsm_pool.client.calls import VersionedBytes
 from hsm_pool.client.errors import PoolClosed
 from hsm_pool.client.pool import Pool
-from hsm_pool.client.token_cache import TokenCache
+from hsm_pool.client.transport import token_cache
+from hsm_pool.client.transport.token_cache import TokenCache
 from hsm_pool.errors import InvalidField, Unauthenticated
 from tests.support.running_pool import CHANNEL_OPTIONS, until
 
 PROGRAM = f"""
 import asyncio, os, signal, sys, threading
-from hsm_pool.client import aio, channels, pool
+from hsm_pool.client import aio, pool
+from hsm_pool.client.transport import channels
 
 def in_child(action):
     if os.fork() == 0:

@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from hsm_pool.client.compat_summary import summary_lines
-from hsm_pool.common.compat_rules import AZURE_POLICY, VERSION_ORDER
+from hsm_pool.client.azure.compat_summary import summary_lines
+from hsm_pool.common.azure.compat_rules import AZURE_POLICY, VERSION_ORDER
 
 
 @pytest.mark.parametrize(("rule", "shown"), [(AZURE_POLICY, 7), (VERSION_ORDER, 5)])

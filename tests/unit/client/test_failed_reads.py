@@ -10,9 +10,10 @@ import pytest
 
 from hsm_pool import errors
 from hsm_pool.cli.common.failures import failure_of
-from hsm_pool.client import audit_calls, backup_calls, calls
+from hsm_pool.client import audit_calls, calls
+from hsm_pool.client.builders import backup_calls
 from hsm_pool.client.errors import CallIndefinite, NoResponse, PoolUnreachable, for_read
-from hsm_pool.client.retry import Attempts
+from hsm_pool.client.transport.retry import Attempts
 from hsm_pool.console.problems import problem_of
 from hsm_pool.errors import MHSMError
 from mhsm.crypto.v1 import crypto_pb2

@@ -13,7 +13,7 @@ import pytest
 from hsm_pool import errors
 from hsm_pool.client import calls
 from hsm_pool.client.errors import CallIndefinite
-from hsm_pool.client.hedged_call import Balancer, HealthCheck, HedgedCall, Send
+from hsm_pool.client.transport.hedged_call import Balancer, HealthCheck, HedgedCall, Send
 
 LATENCY = 0.002
 NEVER = 1e9

@@ -18,10 +18,11 @@ import pytest
 from grpc_status import rpc_status
 
 from hsm_pool import errors
-from hsm_pool.client import calls, hedging, retry
+from hsm_pool.client import calls
 from hsm_pool.client.aio import AsyncPool
 from hsm_pool.client.errors import CallIndefinite, PoolUnreachable, SignatureInvalid
 from hsm_pool.client.pool import Pool
+from hsm_pool.client.transport import hedging, retry
 from hsm_pool.errors import BY_REASON, AvailabilityError, InternalError, MHSMError
 from hsm_pool.partition.api.grpc.errors import error_status
 from mhsm.crypto.v1 import crypto_pb2

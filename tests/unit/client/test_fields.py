@@ -10,8 +10,9 @@ from typing import Any
 
 import pytest
 
-from hsm_pool.client import backup_calls, calls, key_names, role_calls
+from hsm_pool.client import calls, key_names
 from hsm_pool.client.aio import AsyncPool
+from hsm_pool.client.builders import backup_calls, role_calls
 from hsm_pool.client.errors import CallIndefinite, PoolClosed
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import InvalidField

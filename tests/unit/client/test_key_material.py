@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from joserfc.jwk import ECKey
 
 from hsm_pool.client import jwk, key_material
-from hsm_pool.common.key_kinds import KeyOperation
+from hsm_pool.common.keys.key_kinds import KeyOperation
 from hsm_pool.errors import InvalidField
 from security_domain.errors import UnreadableFile
 

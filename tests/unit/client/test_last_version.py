@@ -9,7 +9,7 @@ import pytest
 
 from hsm_pool import __version__
 from hsm_pool.cli.pool.status_command import version_lines
-from hsm_pool.client.data_directory import last_version, record_version, version_note
+from hsm_pool.data_directory.pool_files import last_version, record_version, version_note
 
 
 @pytest.mark.parametrize(

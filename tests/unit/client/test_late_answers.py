@@ -16,11 +16,17 @@ import grpc
 import pytest
 
 from hsm_pool import errors
-from hsm_pool.client import calls, hedging
+from hsm_pool.client import calls
 from hsm_pool.client.errors import CallIndefinite
-from hsm_pool.client.hedged_call import Balancer, HealthCheck, HedgedCall, Send
-from hsm_pool.client.hedging import DELAY_SECONDS_MIN, HEDGED_FRACTION, INITIAL_DELAY_SECONDS, HedgingPolicy
-from hsm_pool.client.retry import UNHEALTHY_SECONDS
+from hsm_pool.client.transport import hedging
+from hsm_pool.client.transport.hedged_call import Balancer, HealthCheck, HedgedCall, Send
+from hsm_pool.client.transport.hedging import (
+    DELAY_SECONDS_MIN,
+    HEDGED_FRACTION,
+    INITIAL_DELAY_SECONDS,
+    HedgingPolicy,
+)
+from hsm_pool.client.transport.retry import UNHEALTHY_SECONDS
 from tests.unit.client.protocol_server import (
     Partition,
     Script,

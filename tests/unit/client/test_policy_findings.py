@@ -9,9 +9,9 @@ from unittest.mock import Mock
 import pytest
 
 from hsm_pool import limits
-from hsm_pool.cli.pool import run_report
-from hsm_pool.client.compat_summary import POLICY_GAP
-from hsm_pool.cloud import settings
+from hsm_pool.cli.pool.programs import run_report
+from hsm_pool.client.azure.compat_summary import POLICY_GAP
+from hsm_pool.data_directory import cloud_settings
 from hsm_pool.partition.services.compat.findings import FindingLog
 from hsm_pool.testing import findings
 from mhsm.compat.v1 import compat_pb2
@@ -65,8 +65,8 @@ def test_unavailable_pool(connection, opener, tmp_path):
 
 
 def test_hsms_that_were_deleted_or_purged_during_the_run(connection, tmp_path):
-    touch(settings.hosted_directory(tmp_path, "second") / "nodes/0/audit/log")
-    touch(tmp_path / settings.LAST_PURGE_FILE)
+    touch(cloud_settings.hosted_directory(tmp_path, "second") / "nodes/0/audit/log")
+    touch(tmp_path / cloud_settings.LAST_PURGE_FILE)
     assert findings.of_other_hsms(connection, 0) == []
 
     touch(tmp_path / "policy/azure-policy.json")

@@ -6,8 +6,9 @@ from unittest import mock
 import pytest
 
 from hsm_pool import errors
-from hsm_pool.client import hedging, real_clock
+from hsm_pool.client import real_clock
 from hsm_pool.client.errors import NoResponse
+from hsm_pool.client.transport import hedging
 from tests.support.replaced_clocks import CLOCKS, replaced_clock
 from tests.unit.client.protocol_server import refuse
 

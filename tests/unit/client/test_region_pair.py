@@ -10,7 +10,7 @@ from hsm_pool.client import region_files, region_pair
 from hsm_pool.client.errors import CallIndefinite, PoolUnreachable
 from hsm_pool.client.region_files import ControlFailed, LinkReport, Observation, RegionFiles
 from hsm_pool.client.region_pair import RegionPair
-from hsm_pool.common.region import Region
+from hsm_pool.common.azure.region import Region
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.firmware.slots import Slots
 from mhsm.region.v1.region_pb2 import REGION_PHASE_FILLING, REGION_PHASE_SERVING, RegionStatus

@@ -14,10 +14,11 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from hsm_pool import errors
-from hsm_pool.client import call_queue, calls, hedging, retry
+from hsm_pool.client import calls
 from hsm_pool.client.aio import AsyncPool
 from hsm_pool.client.errors import NoResponse, PoolClosed, PoolUnreachable
 from hsm_pool.client.pool import Pool
+from hsm_pool.client.transport import call_queue, hedging, retry
 
 RETRIABLE = [errors.FaultInjected, errors.NotFresh, errors.InternalError, PoolUnreachable]
 FAILURES = st.lists(st.sampled_from(RETRIABLE), max_size=7)

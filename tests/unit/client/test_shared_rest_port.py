@@ -9,7 +9,7 @@ from urllib.error import HTTPError
 
 import pytest
 
-from hsm_pool.client import shared_rest_port
+from hsm_pool.client.azure import shared_rest_port
 from hsm_pool.cloud.messages import ApiError, Request
 from hsm_pool.cloud.resource_manager import first_pool
 from hsm_pool.node.provisioning.pki import Authority

@@ -14,13 +14,14 @@ import grpc
 import pytest
 
 from hsm_pool import limits
-from hsm_pool.client import calls, hedging, streamed_calls
+from hsm_pool.client import calls
 from hsm_pool.client.aio import AsyncPool
 from hsm_pool.client.errors import NoResponse, PoolClosed
-from hsm_pool.client.hedged_call import HealthCheck, HedgedCall, Send
 from hsm_pool.client.pool import Pool
-from hsm_pool.client.retry import STAYS_MAX, Rotation
-from hsm_pool.client.streamed_calls import CALLS_BEFORE_OPENING, REOPEN_SECONDS, OpeningPolicy
+from hsm_pool.client.transport import hedging, streamed_calls
+from hsm_pool.client.transport.hedged_call import HealthCheck, HedgedCall, Send
+from hsm_pool.client.transport.retry import STAYS_MAX, Rotation
+from hsm_pool.client.transport.streamed_calls import CALLS_BEFORE_OPENING, REOPEN_SECONDS, OpeningPolicy
 from hsm_pool.errors import KeyNotFound, Overloaded, PartitionDrained
 from hsm_pool.partition.api.grpc.errors import error_status
 from mhsm.crypto.v1 import crypto_pb2
@@ -267,7 +268,8 @@ def test_tasks_share_messages_and_close_ends_them(servers: Servers, first: Parti
 
 PROGRAM = f"""
 import os, sys, threading
-from hsm_pool.client import call_stream, channels, pool, streamed_calls
+from hsm_pool.client.transport import call_stream, channels, streamed_calls
+from hsm_pool.client import pool
 
 def stream():
     client = pool.Pool.connect(sys.argv[1], partition=0)

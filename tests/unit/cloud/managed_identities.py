@@ -6,11 +6,11 @@ import json
 import uuid
 from urllib.parse import urlencode
 
-from hsm_pool.cloud.directory import Directory
-from hsm_pool.cloud.managed_identity import ManagedIdentities
 from hsm_pool.cloud.messages import Request
-from hsm_pool.cloud.principals import Principals
-from hsm_pool.identity.issuer_files import new_key
+from hsm_pool.cloud.sign_in.managed_identity import ManagedIdentities
+from hsm_pool.cloud.tenant.directory import Directory
+from hsm_pool.cloud.tenant.principals import Principals
+from hsm_pool.data_directory.issuer_files import new_key
 from security_domain.encoding import decode
 from tests.unit.cloud.resource_manager import ADMIN, GROUP, HSMS, TENANT, Cloud
 

@@ -9,7 +9,6 @@ from dataclasses import replace
 from hsm_pool.cloud.diagnostics.delivery import LogDelivery
 from hsm_pool.cloud.documents import DocumentStore
 from hsm_pool.cloud.messages import ApiError, Request, Response
-from hsm_pool.cloud.principals import OWNERS, Caller
 from hsm_pool.cloud.resource_manager import state
 from hsm_pool.cloud.resource_manager.compat import Compatibility
 from hsm_pool.cloud.resource_manager.encrypted import EncryptedResources
@@ -22,9 +21,10 @@ from hsm_pool.cloud.resource_manager.providers.managed_hsms import ManagedHsms
 from hsm_pool.cloud.resource_manager.providers.recorded import WrittenTypes
 from hsm_pool.cloud.resource_manager.root_keys import RootKeys
 from hsm_pool.cloud.resource_manager.service import resource_manager
-from hsm_pool.cloud.routes import FirstPool, HsmRoute, Routes
-from hsm_pool.common.compat_rules import RULES
-from hsm_pool.common.resource_ids import ResourceId
+from hsm_pool.cloud.routing.routes import FirstPool, HsmRoute, Routes
+from hsm_pool.cloud.tenant.principals import OWNERS, Caller
+from hsm_pool.common.azure.compat_rules import RULES
+from hsm_pool.common.azure.resource_ids import ResourceId
 
 TENANT, ADMIN = str(uuid.uuid4()), str(uuid.uuid4())
 S = "/subscriptions/s"

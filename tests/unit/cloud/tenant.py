@@ -7,16 +7,16 @@ import time
 import uuid
 from urllib.parse import quote, urlencode
 
-from hsm_pool.cloud.directory import Directory
 from hsm_pool.cloud.documents import DocumentStore
-from hsm_pool.cloud.entra import Entra
 from hsm_pool.cloud.graph.api import Graph
 from hsm_pool.cloud.messages import ApiError, Request
-from hsm_pool.cloud.principals import Principals
-from hsm_pool.common.directory_ids import new_id
-from hsm_pool.common.resource_ids import ResourceId
+from hsm_pool.cloud.sign_in.entra import Entra
+from hsm_pool.cloud.tenant.directory import Directory
+from hsm_pool.cloud.tenant.principals import Principals
+from hsm_pool.common.azure.directory_ids import new_id
+from hsm_pool.common.azure.resource_ids import ResourceId
+from hsm_pool.data_directory.issuer_files import new_key
 from hsm_pool.errors import InvalidField
-from hsm_pool.identity.issuer_files import new_key
 from security_domain.encoding import decode
 
 CHOSEN_CLIENT_ID = "22222222-2222-2222-2222-222222222222"

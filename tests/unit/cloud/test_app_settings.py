@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from hsm_pool.cloud import app_settings
 from hsm_pool.cloud.client import CloudError
-from hsm_pool.common import placeholder_text
+from hsm_pool.cloud.programs import app_settings
+from hsm_pool.common.azure import placeholder_text
 
 HOST = "kv1.vault.azure.net"
 

@@ -6,8 +6,8 @@ import json
 
 import pytest
 
-from hsm_pool.cloud import app_settings
 from hsm_pool.cloud.client import CloudError
+from hsm_pool.cloud.programs import app_settings
 from tests.unit.cloud.managed_identities import APP, BOTH, HERE, ONE, TWO, Tenant
 from tests.unit.cloud.resource_manager import ADMIN, GROUP
 

@@ -8,9 +8,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from hsm_pool.cloud import azd
-from hsm_pool.cloud.deploying import Deployment
-from hsm_pool.cloud.template_files import TemplateFile
+from hsm_pool.cloud.deploy import azd
+from hsm_pool.cloud.deploy.deploying import Deployment
+from hsm_pool.cloud.deploy.template_files import TemplateFile
 from security_domain.errors import UnreadableFile
 
 VARIABLES = {"WORD": 'a"b\\${VAULT}', "EMPTY": "", "VAULT": "kv1", "LIST": '["a"]', "LONG": "x" * 100_000}

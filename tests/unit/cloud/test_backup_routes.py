@@ -11,14 +11,14 @@ from urllib.parse import parse_qs, unquote, urlencode
 import pytest
 from azure.storage.blob import generate_account_sas, generate_container_sas
 
-from hsm_pool.cloud import isolated_runs, routes
 from hsm_pool.cloud.blobs import sas
 from hsm_pool.cloud.blobs.backups import PATH, BackupRouter, Job, Route, request_route
-from hsm_pool.cloud.directory import Directory
 from hsm_pool.cloud.messages import ApiError, Request
-from hsm_pool.cloud.principals import Principals
 from hsm_pool.cloud.resource_manager.providers.storage_accounts import StorageAccounts
-from hsm_pool.identity.issuer_files import new_key
+from hsm_pool.cloud.routing import isolated_runs, routes
+from hsm_pool.cloud.tenant.directory import Directory
+from hsm_pool.cloud.tenant.principals import Principals
+from hsm_pool.data_directory.issuer_files import new_key
 from tests.unit.cloud.resource_manager import TENANT, Cloud
 
 GROUP = f"/subscriptions/{TENANT}/resourceGroups/backups"

@@ -9,11 +9,11 @@ import pytest
 import uvloop
 
 from hsm_pool import limits
-from hsm_pool.cloud import balancer
 from hsm_pool.cloud.gateway import Gateway
 from hsm_pool.cloud.messages import ApiError
 from hsm_pool.cloud.resource_manager.providers import hsm_firewalls
-from hsm_pool.cloud.routes import FirstPool, HsmRoute, PartitionPorts, Routes
+from hsm_pool.cloud.routing import balancer
+from hsm_pool.cloud.routing.routes import FirstPool, HsmRoute, PartitionPorts, Routes
 from tests.unit.cloud.fake_partitions import FakePartition, ask, await_close, tls_contexts
 
 SILENCE_SECONDS = 0.5

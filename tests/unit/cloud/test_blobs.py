@@ -23,7 +23,6 @@ from azure.core.credentials import AccessToken
 from azure.core.exceptions import HttpResponseError
 from azure.storage.blob import BlobServiceClient, CorsRule, generate_container_sas
 
-from hsm_pool.cloud import routes
 from hsm_pool.cloud.blobs import account_files, appends, azurite, emulators, lookup, operations
 from hsm_pool.cloud.blobs.access import Access, Account
 from hsm_pool.cloud.blobs.endpoints import BlobEndpoints
@@ -35,15 +34,16 @@ from hsm_pool.cloud.isolation.destinations import Destinations
 from hsm_pool.cloud.messages import ApiError, Request
 from hsm_pool.cloud.resource_manager.compat import Compatibility
 from hsm_pool.cloud.resource_manager.providers.storage_accounts import StorageAccounts
-from hsm_pool.cloud.settings import (
+from hsm_pool.cloud.routing import routes
+from hsm_pool.common.azure.resource_ids import ResourceId
+from hsm_pool.common.network.http_requests import RequestHandler
+from hsm_pool.data_directory.cloud_settings import (
     BLOB_CA_CERTIFICATE,
     BLOB_CERTIFICATE,
     BLOB_DOMAIN,
     PROBE_CERTIFICATE,
     PROBE_DOMAINS,
 )
-from hsm_pool.common.http_requests import RequestHandler
-from hsm_pool.common.resource_ids import ResourceId
 from hsm_pool.node.provisioning.pki import SHORT_VALIDITY, Authority
 from hsm_pool.partition.api.rest.resource_role_definitions import permission_fields
 from hsm_pool.partition.core.access.azure_roles import BUILT_IN

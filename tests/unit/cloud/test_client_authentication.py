@@ -12,9 +12,9 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
 from joserfc.jwk import ECKey, RSAKey
 
-from hsm_pool.cloud.entra import Entra
 from hsm_pool.cloud.messages import Request
-from hsm_pool.identity import azure_directory
+from hsm_pool.cloud.process import azure_directory
+from hsm_pool.cloud.sign_in.entra import Entra
 from security_domain.encoding import encode
 from tests.unit.cloud.tenant import IDENTITY, Tenant, claims, error_number
 

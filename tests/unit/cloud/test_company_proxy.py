@@ -11,11 +11,12 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from hsm_pool.cli.pool.network_options import own_gateway
-from hsm_pool.client.proxy_settings import DIRECT_HOSTS, Proxy, ProxySettings
-from hsm_pool.cloud import java, network_variables, rejections, routes
-from hsm_pool.cloud.environment import Environment
+from hsm_pool.cli.pool.programs.network_options import own_gateway
+from hsm_pool.client.azure.proxy_settings import DIRECT_HOSTS, Proxy, ProxySettings
 from hsm_pool.cloud.gateway import Gateway
+from hsm_pool.cloud.programs import java, network_variables
+from hsm_pool.cloud.programs.environment import Environment
+from hsm_pool.cloud.routing import rejections, routes
 from tests.support.company_proxy import INTERNAL_HOST, OUTSIDE_HOST, company_network, without_network_settings
 
 pytestmark = pytest.mark.exhaustive

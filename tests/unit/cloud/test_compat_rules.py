@@ -6,11 +6,11 @@ import uuid
 
 import pytest
 
-from hsm_pool.cloud import directory
 from hsm_pool.cloud.messages import ApiError
-from hsm_pool.common import placeholder_text
-from hsm_pool.common.compat_rules import RULES
-from hsm_pool.common.directory_ids import new_id
+from hsm_pool.cloud.tenant import directory
+from hsm_pool.common.azure import placeholder_text
+from hsm_pool.common.azure.compat_rules import RULES
+from hsm_pool.common.azure.directory_ids import new_id
 from tests.unit.cloud.resource_manager import APPLICATION, GROUP, VAULT_ID, Cloud
 
 LOCATION = {"location": "westeurope"}

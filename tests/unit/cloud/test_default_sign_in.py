@@ -4,11 +4,11 @@ from urllib.parse import urlencode
 
 import pytest
 
-from hsm_pool.cloud.default_sign_in import DefaultSignIn
-from hsm_pool.cloud.entra import Entra
 from hsm_pool.cloud.graph.api import Graph
 from hsm_pool.cloud.messages import Request
-from hsm_pool.cloud.principals import Caller
+from hsm_pool.cloud.sign_in.default_sign_in import DefaultSignIn
+from hsm_pool.cloud.sign_in.entra import Entra
+from hsm_pool.cloud.tenant.principals import Caller
 from tests.unit.cloud.managed_identities import ONE, TWO, Tenant
 from tests.unit.cloud.tenant import claims
 

@@ -7,10 +7,10 @@ import json
 import pytest
 
 from hsm_pool.cloud.messages import Request, Response
-from hsm_pool.cloud.principals import Caller
 from hsm_pool.cloud.resets import Resets
 from hsm_pool.cloud.resource_manager.providers import storage_accounts
-from hsm_pool.common.placeholder_text import contains_placeholder
+from hsm_pool.cloud.tenant.principals import Caller
+from hsm_pool.common.azure.placeholder_text import contains_placeholder
 from tests.unit.cloud.deployments import (
     DEPLOYMENTS,
     SECRET,

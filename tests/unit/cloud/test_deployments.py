@@ -11,8 +11,8 @@ import pytest
 
 from hsm_pool import limits
 from hsm_pool.cloud.messages import Request, Response
-from hsm_pool.cloud.principals import Caller
 from hsm_pool.cloud.resource_manager.deployments.routes import carries_template
+from hsm_pool.cloud.tenant.principals import Caller
 from tests.support.running_pool import until
 from tests.unit.cloud.deployments import (
     DEPLOYMENTS,

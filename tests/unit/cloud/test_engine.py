@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from hsm_pool.cloud.messages import ApiError, Request, Response
-from hsm_pool.cloud.principals import Caller
+from hsm_pool.cloud.tenant.principals import Caller
 from hsm_pool.errors import InvalidField
 from tests.unit.cloud.resource_manager import ADMIN, APPLICATION, GROUP, HSMS, VAULT_ID, Cloud, S
 

@@ -12,16 +12,16 @@ from urllib.parse import urlencode
 
 import pytest
 
-from hsm_pool.cloud.directory import Directory
 from hsm_pool.cloud.documents import DocumentStore
-from hsm_pool.cloud.entra import Entra
-from hsm_pool.cloud.managed_identity import ManagedIdentities
 from hsm_pool.cloud.messages import Request
-from hsm_pool.cloud.principals import Principals
-from hsm_pool.common.cloud_identity import CloudIdentity
+from hsm_pool.cloud.sign_in.entra import Entra
+from hsm_pool.cloud.sign_in.managed_identity import ManagedIdentities
+from hsm_pool.cloud.tenant.directory import Directory
+from hsm_pool.cloud.tenant.principals import Principals
+from hsm_pool.common.azure.cloud_identity import CloudIdentity
 from hsm_pool.common.settings import TokenSettings
+from hsm_pool.data_directory.issuer_files import new_key
 from hsm_pool.errors import Unauthenticated
-from hsm_pool.identity.issuer_files import new_key
 from hsm_pool.partition.tokens.issuer_keys import IssuerKeys
 from hsm_pool.partition.tokens.trusted_issuers import TwoIssuers
 from hsm_pool.partition.tokens.verification import TokenVerifier, token_digest

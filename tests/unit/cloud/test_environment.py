@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from hsm_pool.client.connection import GatewayConnection
-from hsm_pool.cloud import environment
+from hsm_pool.cloud.programs import environment
 
 HSM = "https://mhsm.managedhsm.azure.net"
 REAL_ANSIBLE_SIGN_IN = {

@@ -10,9 +10,9 @@ from dataclasses import replace
 import pytest
 import uvloop
 
-from hsm_pool.cloud import balancer
 from hsm_pool.cloud.gateway import Gateway
-from hsm_pool.cloud.routes import FirstPool, HsmRoute, PartitionPorts, RegionRoute, Routes
+from hsm_pool.cloud.routing import balancer
+from hsm_pool.cloud.routing.routes import FirstPool, HsmRoute, PartitionPorts, RegionRoute, Routes
 from tests.unit.cloud.fake_partitions import FakePartition, ask, await_close, tls_contexts
 
 HSM, VAULT = "first.managedhsm.azure.net", "kv1.vault.azure.net"

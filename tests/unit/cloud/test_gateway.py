@@ -15,9 +15,9 @@ import pytest
 import uvloop
 
 from hsm_pool import limits
-from hsm_pool.cloud import rejections
 from hsm_pool.cloud.gateway import Gateway
-from hsm_pool.cloud.routes import FirstPool, HsmRoute, Rejected, Routes
+from hsm_pool.cloud.routing import rejections
+from hsm_pool.cloud.routing.routes import FirstPool, HsmRoute, Rejected, Routes
 from tests.support.running_pool import until
 
 ROUTES = Routes(

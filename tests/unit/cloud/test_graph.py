@@ -8,7 +8,7 @@ from urllib.parse import quote, urlsplit
 import pytest
 
 from hsm_pool import limits
-from hsm_pool.common.directory_ids import new_id
+from hsm_pool.common.azure.directory_ids import new_id
 from tests.unit.cloud.tenant import CHOSEN_CLIENT_ID, Tenant, claims, error_number
 
 FEDERATED = {"name": "ci-main", "issuer": "https://ci.example", "subject": "main", "audiences": ["api://a"]}

@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from hsm_pool.cloud.principals import Caller
+from hsm_pool.cloud.tenant.principals import Caller
 from tests.unit.cloud.resource_manager import ADMIN, APPLICATION, GROUP, HSMS, PROVIDER, Cloud, S
 
 HSM = f"{HSMS}/bank"

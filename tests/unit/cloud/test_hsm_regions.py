@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from hsm_pool.cloud.routes import RegionRoute
+from hsm_pool.cloud.routing.routes import RegionRoute
 from hsm_pool.errors import InvalidField
 from tests.support.running_pool import until
 from tests.unit.cloud.deployments import WAIT_SECONDS, D, Deployer, outputs, resource, template, values

@@ -14,10 +14,10 @@ import pytest
 from click.testing import CliRunner
 
 from hsm_pool import limits
-from hsm_pool.cli.pool.run_command import run
-from hsm_pool.cloud import routes
+from hsm_pool.cli.pool.programs.run_command import run
 from hsm_pool.cloud.isolation.destinations import Destinations
 from hsm_pool.cloud.isolation.relay import Relay
+from hsm_pool.cloud.routing import routes
 from tests.support.kernel import needs_seccomp
 from tests.support.unprivileged_machine import USER, unprivileged_machine
 

@@ -7,7 +7,7 @@ import certifi
 import pytest
 from asn1crypto.pkcs12 import Pfx
 
-from hsm_pool.cloud.java import TRUST_STORE, java_trust_store, java_variables
+from hsm_pool.cloud.programs.java import TRUST_STORE, java_trust_store, java_variables
 
 STORE = Path("/my pool", TRUST_STORE)
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from hsm_pool.common.microsoft_applications import APPLICATIONS
+from hsm_pool.common.azure.microsoft_applications import APPLICATIONS
 from tests.unit.cloud.tenant import Tenant, claims, error_number
 
 RIGHTS_MANAGEMENT = "00000012-0000-0000-c000-000000000000"

@@ -8,9 +8,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from hsm_pool.cloud import persistent_connections
-from hsm_pool.cloud.api import CloudHandler
 from hsm_pool.cloud.messages import Response
+from hsm_pool.cloud.process import persistent_connections
+from hsm_pool.cloud.process.api import CloudHandler
 from tests.support.running_pool import until
 
 

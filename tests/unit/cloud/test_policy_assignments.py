@@ -7,8 +7,8 @@ from hsm_pool.cloud.messages import ApiError
 from hsm_pool.cloud.resource_manager import state
 from hsm_pool.cloud.resource_manager.policy import assignments
 from hsm_pool.cloud.resource_manager.policy.assignments import assigned
-from hsm_pool.common.azure_policy.model import Definition
-from hsm_pool.common.azure_policy.pool_policy import EXEMPTION_ACTION
+from hsm_pool.common.azure.azure_policy.model import Definition
+from hsm_pool.common.azure.azure_policy.pool_policy import EXEMPTION_ACTION
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.core.access.azure_roles import MANAGEMENT_ROLES
 from tests.unit.cloud.deployments import D, Deployer, request, resource, site, template

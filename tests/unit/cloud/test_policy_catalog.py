@@ -5,8 +5,8 @@ from collections import Counter
 
 import pytest
 
-from hsm_pool.cloud.policy_catalog import DEFINITIONS, LANDING_ZONE
-from hsm_pool.common.azure_policy.model import (
+from hsm_pool.cloud.resource_manager.policy_catalog import DEFINITIONS, LANDING_ZONE
+from hsm_pool.common.azure.azure_policy.model import (
     AssignedRule,
     ObjectFacts,
     ParameterError,

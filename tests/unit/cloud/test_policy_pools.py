@@ -5,12 +5,13 @@ from contextlib import closing
 import pytest
 
 from hsm_pool import limits
-from hsm_pool.cloud import documents, routes
+from hsm_pool.cloud import documents
 from hsm_pool.cloud.messages import ApiError, Response
 from hsm_pool.cloud.resource_manager import state
 from hsm_pool.cloud.resource_manager.policy_pools import PolicyPools
-from hsm_pool.common.azure_policy.pool_policy import FILE, PoolPolicy
-from hsm_pool.node.supervision.policy_copies import PolicyCopies, await_copy
+from hsm_pool.cloud.routing import routes
+from hsm_pool.common.azure.azure_policy.pool_policy import FILE, PoolPolicy
+from hsm_pool.node.cloud.policy_copies import PolicyCopies, await_copy
 from tests.support.policy_rules import (
     CONTENT_TYPE,
     HSM_KEY_EXPIRY,

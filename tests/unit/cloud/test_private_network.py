@@ -8,8 +8,8 @@ import socket
 import pytest
 from joserfc.jwk import ECKey
 
-from hsm_pool.cloud import private_network
-from hsm_pool.cloud.private_sign_in import PrivateSignIn
+from hsm_pool.cloud.routing import private_network
+from hsm_pool.cloud.sign_in.private_sign_in import PrivateSignIn
 
 
 def test_only_the_pools_credential_is_a_preamble(tmp_path):

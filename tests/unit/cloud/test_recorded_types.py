@@ -8,12 +8,12 @@ import ipaddress
 import pytest
 import yaml
 
-from hsm_pool.cloud.directory import Directory
 from hsm_pool.cloud.messages import Response
 from hsm_pool.cloud.resource_manager import recorded_types
 from hsm_pool.cloud.resource_manager.providers.recorded import companion_ids
-from hsm_pool.common import placeholder_text
-from hsm_pool.common.resource_ids import ResourceId
+from hsm_pool.cloud.tenant.directory import Directory
+from hsm_pool.common.azure import placeholder_text
+from hsm_pool.common.azure.resource_ids import ResourceId
 from tests.unit.cloud.resource_manager import APPLICATION, GROUP, Cloud, S
 
 P = f"{GROUP}/providers/Microsoft."

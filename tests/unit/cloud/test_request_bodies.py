@@ -2,7 +2,7 @@
 
 import pytest
 
-from hsm_pool.common.arm_json import field_at, folded, merged
+from hsm_pool.common.azure.arm_json import field_at, folded, merged
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.errors import InvalidField
 from tests.unit.cloud.resource_manager import GROUP, Cloud

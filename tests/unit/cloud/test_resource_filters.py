@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from hsm_pool.common import resource_filters
+from hsm_pool.common.azure import resource_filters
 from hsm_pool.errors import InvalidField
 
 RESOURCES = [

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hsm_pool.common import action_patterns
-from hsm_pool.common.resource_ids import ResourceId, contains
+from hsm_pool.common.azure import action_patterns
+from hsm_pool.common.azure.resource_ids import ResourceId, contains
 from hsm_pool.errors import InvalidField
 
 GROUP = "/subscriptions/s/resourceGroups/providers"

@@ -10,9 +10,9 @@ from click.testing import CliRunner
 
 from hsm_pool.cli.common.failures import failure_of
 from hsm_pool.cli.main import mhsm
-from hsm_pool.cloud import deploying
 from hsm_pool.cloud.client import CloudError, OutcomeUnknown
-from hsm_pool.cloud.template_files import TemplateFile
+from hsm_pool.cloud.deploy import deploying
+from hsm_pool.cloud.deploy.template_files import TemplateFile
 from security_domain.errors import UnreadableFile
 
 SECRET = "correct-horse"

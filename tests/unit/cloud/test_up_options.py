@@ -7,9 +7,9 @@ import socket
 import pytest
 
 from hsm_pool.cli.common.exit_codes import Failure
-from hsm_pool.cli.pool.pool_settings import store_cloud_options
-from hsm_pool.client.data_directory import DirectoryRefused
-from hsm_pool.cloud import settings
+from hsm_pool.cli.pool.up.pool_settings import store_cloud_options
+from hsm_pool.data_directory import cloud_settings
+from hsm_pool.data_directory.pool_files import DirectoryRefused
 from hsm_pool.node.provisioning import ports
 from hsm_pool.node.provisioning.layout import NewPool, provision
 from tests.support.running_pool import mhsm
@@ -23,22 +23,22 @@ def directory(tmp_path):
 
 def test_choices_are_stored_and_the_gateway_keeps_its_port(directory):
     ports.reserve_stored(directory)
-    port = settings.load(directory).proxy_port
+    port = cloud_settings.load(directory).proxy_port
     assert port in ports.own_ports(directory)
     store_cloud_options(directory, {"name": "Contoso", "allowed_hosts": ("*.test",)})
     store_cloud_options(directory, {"managed_hsms_max": 5})
     ports.reserve_stored(directory)
-    assert settings.load(directory) == settings.CloudSettings("Contoso", port, ("*.test",), 5)
+    assert cloud_settings.load(directory) == cloud_settings.CloudSettings("Contoso", port, ("*.test",), 5)
     store_cloud_options(directory, {"allowed_hosts": ("none",)})
-    assert settings.load(directory).allowed_hosts == ()
+    assert cloud_settings.load(directory).allowed_hosts == ()
     store_cloud_options(directory, {"webhook_hosts": ("app:80",), "listen": "127.0.0.2"})
-    assert settings.load(directory).webhook_hosts == ("app:80",)
+    assert cloud_settings.load(directory).webhook_hosts == ("app:80",)
     store_cloud_options(directory, {"webhook_hosts": ("none",)})
-    assert settings.load(directory).webhook_hosts == ()
+    assert cloud_settings.load(directory).webhook_hosts == ()
 
 
 def test_a_taken_port_or_name_is_rejected(directory):
-    settings.hosted_directory(directory, "second").mkdir(parents=True)
+    cloud_settings.hosted_directory(directory, "second").mkdir(parents=True)
     with socket.create_server(("127.0.0.1", 0)) as other:
         for chosen, message in (
             ({"proxy_port": other.getsockname()[1]}, "is taken"),
@@ -47,13 +47,13 @@ def test_a_taken_port_or_name_is_rejected(directory):
         ):
             with pytest.raises(Failure, match=message):
                 store_cloud_options(directory, chosen)
-    assert settings.load(directory) == settings.CloudSettings()
+    assert cloud_settings.load(directory) == cloud_settings.CloudSettings()
 
 
 def test_damaged_settings_are_named(directory):
-    (directory / settings.FILE).write_text('{"name": "../x"}')
+    (directory / cloud_settings.FILE).write_text('{"name": "../x"}')
     with pytest.raises(DirectoryRefused, match=r"cloud\.json is invalid: the name must have"):
-        settings.load(directory)
+        cloud_settings.load(directory)
 
 
 @pytest.mark.parametrize(

@@ -17,7 +17,7 @@ from hsm_pool.cloud.resource_manager.event_grid.webhooks import (
     Webhooks,
     allowed_addresses,
 )
-from hsm_pool.cloud.routes import FirstPool, Routes
+from hsm_pool.cloud.routing.routes import FirstPool, Routes
 from tests.support.webhook import Webhook
 
 EXPOSED = Routes(1, FirstPool("first", 2), 0, pool_ports=(8443,))

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from hsm_pool import partition
-from hsm_pool.common.audit_record import AuditRecord
-from hsm_pool.common.audited_operations import DECLARATIONS, TRAITS, Effect
+from hsm_pool.common.audit.audit_record import AuditRecord
+from hsm_pool.common.audit.audited_operations import DECLARATIONS, TRAITS, Effect
 from hsm_pool.partition.audit.record import own_record
 from hsm_pool.partition.core.objects import vaults
 from hsm_pool.partition.core.objects.ids import ObjectKind

@@ -17,8 +17,8 @@ import grpc
 import pytest
 from grpc._cython import cygrpc
 
-from hsm_pool.client.channels import OPTIONS
-from hsm_pool.common.inner_channels import DIRECT
+from hsm_pool.client.transport.channels import OPTIONS
+from hsm_pool.common.network.inner_channels import DIRECT
 from hsm_pool.partition.api.grpc import server
 from hsm_pool.partition.runtime import peer_broadcast, peer_client
 from hsm_pool.partition.store import etcd_client

@@ -10,7 +10,7 @@ from socketserver import BaseRequestHandler
 import pytest
 
 from hsm_pool import limits
-from hsm_pool.common.connections import BoundedServer, is_idle
+from hsm_pool.common.network.connections import BoundedServer, is_idle
 from tests.support.running_pool import until
 
 

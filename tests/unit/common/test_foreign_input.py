@@ -15,8 +15,8 @@ from joserfc.jwk import ECKey, RSAKey
 from hsm_pool.cli.pool.machines_command import machines_group
 from hsm_pool.client import key_material
 from hsm_pool.cloud.graph import federation
-from hsm_pool.common import jwk
 from hsm_pool.common.json_fields import JsonFields
+from hsm_pool.common.keys import jwk
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.api.rest import external_key_routes, security_domain_routes
 from hsm_pool.partition.attestation.key_attestation import KeyAttestation

@@ -12,7 +12,7 @@ import pytest
 from fabric_controller import settings as fabric_settings
 from fabric_controller.journal import Journal
 from hsm_pool.client.connection import load_connection
-from hsm_pool.client.data_directory import pool_settings
+from hsm_pool.data_directory.pool_files import pool_settings
 from hsm_pool.partition.audit.files import Header
 from hsm_pool.partition.audit.proof import Proof
 from hsm_pool.partition.audit.witness import read_peers

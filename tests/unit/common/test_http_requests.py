@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from hsm_pool.common import http_requests
-from hsm_pool.common.http_requests import RequestHandler
+from hsm_pool.common.network import http_requests
+from hsm_pool.common.network.http_requests import RequestHandler
 
 POST = b"POST /a HTTP/1.1\r\nHost: h\r\n"
 CHUNKED = POST + b"Transfer-Encoding: chunked\r\n\r\n"

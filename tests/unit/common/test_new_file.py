@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from hsm_pool.common.atomic_write import write_new_file
+from hsm_pool.common.files.atomic_write import write_new_file
 
 CONTENT = os.urandom(100_000)
 
@@ -116,7 +116,7 @@ def fake(path, flags, *arguments, **options):
     return real(path, flags, *arguments, **options)
 os.open = fake
 os.fsync = lambda descriptor: os.kill(os.getpid(), signal.SIGKILL)
-from hsm_pool.common.atomic_write import write_new_file
+from hsm_pool.common.files.atomic_write import write_new_file
 write_new_file(Path(sys.argv[1]), b"x" * 1000)
 """
 

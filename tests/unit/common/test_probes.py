@@ -8,7 +8,7 @@ from datetime import timedelta
 import grpc
 import pytest
 
-from hsm_pool.common.probes import ConnectionFault, find_faults, tls_context
+from hsm_pool.common.network.probes import ConnectionFault, find_faults, tls_context
 from hsm_pool.node.provisioning.pki import Authority
 
 OWN = Authority("own")

@@ -22,16 +22,17 @@ from fabric_controller import enclave_client
 from fabric_controller.enclave_client import EnclaveClient
 from fabric_controller.settings import load as load_fabric_settings
 from hsm_pool import limits
-from hsm_pool.client import channels, tokens
+from hsm_pool.client import tokens
 from hsm_pool.client.connection import ClientIdentity, Connection
+from hsm_pool.client.transport import channels
 from hsm_pool.common import settings
 from hsm_pool.common.settings import NodeSettings, PartitionSettings, Peer, TraceSettings
 from hsm_pool.errors import MHSMError
 from hsm_pool.node.etcd.disk_rule import Membership
+from hsm_pool.node.node_agent import exit_notice, partition_admission
+from hsm_pool.node.node_agent.exit_notice import ExitNotices
+from hsm_pool.node.node_agent.partition_admission import AdmissionWatch
 from hsm_pool.node.provisioning.layout import NewPool, provision
-from hsm_pool.node.supervision import exit_notice, partition_admission
-from hsm_pool.node.supervision.exit_notice import ExitNotices
-from hsm_pool.node.supervision.partition_admission import AdmissionWatch
 from hsm_pool.partition.observability.traces import Tracing
 from hsm_pool.partition.runtime import peer_client
 from hsm_pool.partition.runtime.peer_client import PeerCosigning

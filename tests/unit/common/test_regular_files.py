@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from hsm_pool.common.regular_files import open_own_file, read_own_file, set_directory_owner
+from hsm_pool.common.files.regular_files import open_own_file, read_own_file, set_directory_owner
 
 _FLAGS = (
     os.O_RDONLY,

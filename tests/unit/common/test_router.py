@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from hsm_pool.common.router import NoSuchMethod, NoSuchPath, Router
+from hsm_pool.common.network.router import NoSuchMethod, NoSuchPath, Router
 
 
 @dataclass(frozen=True)

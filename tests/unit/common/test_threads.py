@@ -6,7 +6,7 @@ import threading
 
 import pytest
 
-from hsm_pool.common.threads import NO_THREAD, WorkerPool
+from hsm_pool.common.process.threads import NO_THREAD, WorkerPool
 from hsm_pool.errors import FirmwareUnavailable
 from hsm_pool.partition.firmware.bounded_reads import BoundedReads
 from tests.support.running_pool import until

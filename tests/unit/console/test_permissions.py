@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from hsm_pool.common.audit_record import AuditRecord
+from hsm_pool.common.audit.audit_record import AuditRecord
 from hsm_pool.console.permissions import for_record
 
 

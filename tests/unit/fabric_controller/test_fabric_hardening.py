@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from hsm_pool.node.provisioning import layout
-from hsm_pool.tools import development_firmware
+from hsm_pool.tools.development import development_firmware
 from tests.support.kernel import needs_landlock, needs_seccomp
 
 FROM_THE_START = ["no_core_files", "not_dumpable", "no_new_privileges"]

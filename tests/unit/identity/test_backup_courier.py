@@ -8,8 +8,8 @@ import time
 import pytest
 
 from hsm_pool.client.errors import CallIndefinite, CallRefused, PoolUnreachable
+from hsm_pool.cloud.process.backup_courier import JOB_SECONDS_MAX, BackupCourier, Outcome, _Job
 from hsm_pool.errors import BackupRefused, MHSMError
-from hsm_pool.identity.backup_courier import JOB_SECONDS_MAX, BackupCourier, Outcome, _Job
 
 
 class _EndsBetweenChecks(_Job):

@@ -7,7 +7,7 @@ import json
 import pytest
 
 from hsm_pool import errors
-from hsm_pool.common import development_authority
+from hsm_pool.common.azure import development_authority
 from hsm_pool.common.settings import AttestationAuthority
 from hsm_pool.partition.core.keys import key_release
 from hsm_pool.partition.core.model import KeyReleasePolicy

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from hsm_pool.client import node_settings
 from hsm_pool.common import settings
+from hsm_pool.data_directory import node_settings
 from hsm_pool.identity.issuer_key_cache import KeySource, stored_source
 from hsm_pool.node.provisioning.layout import ExternalIssuer, NewPool, provision
 from hsm_pool.node.provisioning.machines import Machines

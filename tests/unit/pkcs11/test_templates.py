@@ -17,7 +17,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from hsm_pool import limits
-from hsm_pool.common.key_kinds import KeyType as PoolKeyType
+from hsm_pool.common.keys.key_kinds import KeyType as PoolKeyType
 from hsm_pool.pkcs11 import key_templates
 from hsm_pool.pkcs11.constants import Attribute, KeyType, ObjectClass, ReturnValue
 from hsm_pool.pkcs11.objects import SESSION_TAG, TokenObject, encode_integer, objects_of

@@ -7,10 +7,10 @@ from types import SimpleNamespace
 import pytest
 
 from hsm_pool import seed
-from hsm_pool.cloud import deploying
 from hsm_pool.cloud.client import CloudClient
-from hsm_pool.cloud.template_files import TemplateFile
-from hsm_pool.common.resource_ids import ResourceId
+from hsm_pool.cloud.deploy import deploying
+from hsm_pool.cloud.deploy.template_files import TemplateFile
+from hsm_pool.common.azure.resource_ids import ResourceId
 from hsm_pool.seed.deployments import SeededDeployments, _secrets_template
 from hsm_pool.seed.model import Template
 from hsm_pool.seed.policies import SeededPolicies

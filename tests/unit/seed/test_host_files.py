@@ -9,7 +9,7 @@ from pathlib import PureWindowsPath
 import pytest
 
 from hsm_pool import seed
-from hsm_pool.cloud import azd
+from hsm_pool.cloud.deploy import azd
 from hsm_pool.seed.object_schema import FOREIGN_READER
 from hsm_pool.testing.plugin import host_files
 from hsm_pool.testing.plugin.channel import PROTOCOL

@@ -7,7 +7,7 @@ import json
 import pytest
 
 from hsm_pool import seed
-from hsm_pool.cloud.template_files import TemplateFile
+from hsm_pool.cloud.deploy.template_files import TemplateFile
 from hsm_pool.seed import template_schema
 
 TEMPLATE = {"parameters": {"pin": {"type": "string"}, "count": {"type": "int"}}, "resources": []}

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from hsm_pool.client.region_pair import Status
-from hsm_pool.common.member_health import MemberHealth
+from hsm_pool.common.health.member_health import MemberHealth
 from hsm_pool.node.files import table
 from hsm_pool.node.files.damage import Damage
 from hsm_pool.status.diagnosis import diagnose, find_outage

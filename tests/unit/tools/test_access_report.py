@@ -8,7 +8,7 @@ import pytest
 import yaml
 
 from hsm_pool import seed
-from hsm_pool.common.audit_record import AuditRecord
+from hsm_pool.common.audit.audit_record import AuditRecord
 from hsm_pool.partition.audit import files, query
 from hsm_pool.partition.audit.log import AuditLog
 from hsm_pool.partition.audit.record import CheckedAccess, HttpFields, Operation, timestamp

@@ -10,7 +10,7 @@ from typing import Any, Self
 
 import pytest
 
-from hsm_pool.tools import development_officers, new_officers
+from hsm_pool.tools.development import development_officers, new_officers
 from mhsm.enclave.v1 import enclave_pb2
 
 

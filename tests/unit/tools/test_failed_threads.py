@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 
-from hsm_pool.tools.failed_threads import FailedThreads
+from hsm_pool.tools.harness.failed_threads import FailedThreads
 
 
 def failure(thread: str) -> str:

@@ -13,7 +13,7 @@ from hsm_pool.cli.security_domain.begin_ceremony_commands import report_interrup
 
 _PROGRAM = """
 import signal, sys
-from hsm_pool.tools.interruption import defer_signals, interruptible
+from hsm_pool.tools.harness.interruption import defer_signals, interruptible
 number = signal.Signals[sys.argv[1]]
 with interruptible():
     try:
@@ -66,7 +66,7 @@ def test_an_begin_ceremony_commands_start_explains_how_to_cancel() -> None:
 def test_an_interruption_during_an_import_keeps_the_exit_code(tmp_path) -> None:
     program = """
 import signal, sys
-from hsm_pool.tools.interruption import interruptible
+from hsm_pool.tools.harness.interruption import interruptible
 try:
     with interruptible():
         exec("signal.raise_signal(signal.SIGTERM)")

@@ -6,7 +6,7 @@ import subprocess
 
 import pytest
 
-from hsm_pool.tools.program_runner import EVENT_START, _Output
+from hsm_pool.tools.harness.program_runner import EVENT_START, _Output
 from tests.support.running_pool import until
 
 

@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import NoEncryption, pkcs12
 
 from hsm_pool import limits, seed
-from hsm_pool.common.file_locks import try_lock
+from hsm_pool.common.files.file_locks import try_lock
 from hsm_pool.partition.audit.record import own_record
 from hsm_pool.seed import schema
 from hsm_pool.tools.reuse import fingerprint, leases, reaper, seeded_state

@@ -13,10 +13,10 @@ from types import SimpleNamespace
 import pytest
 
 from hsm_pool.client.pool import Pool
-from hsm_pool.tools import attended_pool
 from hsm_pool.tools.demo import __main__ as demo
 from hsm_pool.tools.demo import files, maintenance
 from hsm_pool.tools.demo.workload import KeyState, Ledger, Workload
+from hsm_pool.tools.harness import attended_pool
 from hsm_pool.tools.rehearsal import __main__ as rehearsal
 from hsm_pool.tools.rehearsal import keys
 from tests.in_process.pool import InProcessPool

@@ -10,13 +10,13 @@ from pathlib import Path
 
 import pytest
 
+from hsm_pool.tools.harness.temporary_data import cleanup_process
 from hsm_pool.tools.reuse.slots import Slot, all_slots
-from hsm_pool.tools.temporary_data import cleanup_process
 from tests.support.running_pool import until
 
 _OWNER = """
 import pathlib, signal, sys
-from hsm_pool.tools.temporary_data import cleanup_process
+from hsm_pool.tools.harness.temporary_data import cleanup_process
 pool = pathlib.Path(sys.argv[1])
 with cleanup_process(pool.parent, pool):
     print(flush=True)

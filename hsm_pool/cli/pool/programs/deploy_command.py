@@ -17,10 +17,11 @@ from hsm_pool.cli.common.options import EXISTING_FILE, data_directory_option, js
 from hsm_pool.cli.common.output import format_count, report
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.common.terminal import echo
-from hsm_pool.cli.pool import cloud_options, run_report
-from hsm_pool.cloud import azd, deploying
+from hsm_pool.cli.pool import cloud_options
+from hsm_pool.cli.pool.programs import run_report
 from hsm_pool.cloud.client import CloudClient
-from hsm_pool.cloud.template_files import TemplateFile
+from hsm_pool.cloud.deploy import azd, deploying
+from hsm_pool.cloud.deploy.template_files import TemplateFile
 
 
 @click.command("deploy", context_settings={"allow_extra_args": True})

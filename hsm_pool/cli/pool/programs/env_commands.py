@@ -18,11 +18,11 @@ from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.common.terminal import echo, write_exact
 from hsm_pool.cli.pool import cloud_options
-from hsm_pool.cli.pool.dotenv_format import dotenv_line
-from hsm_pool.client import development_client
-from hsm_pool.client.azure_environment import AZ_DIRECTORY, VAULT_DOMAIN, variables
+from hsm_pool.cli.pool.programs.dotenv_format import dotenv_line
+from hsm_pool.client.azure.azure_environment import AZ_DIRECTORY, VAULT_DOMAIN, variables
+from hsm_pool.client.azure.proxy_settings import OUTER_PROXY, https_variable
 from hsm_pool.client.connection import Connection, NoClient, NotAClientDirectory, RestConnection, load_running
-from hsm_pool.client.proxy_settings import OUTER_PROXY, https_variable
+from hsm_pool.data_directory import development_client
 from hsm_pool.errors import InvalidField, MHSMError, VaultNotFound
 
 _CHECK_SECONDS = 5.0

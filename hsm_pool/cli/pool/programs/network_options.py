@@ -15,10 +15,11 @@ import click
 
 from hsm_pool import limits
 from hsm_pool.cli.common.terminal import echo
-from hsm_pool.client.proxy_settings import Proxy, ProxySettings, https_variable
-from hsm_pool.cloud import network_variables, routes
-from hsm_pool.cloud.private_network import Origin, credential_file
-from hsm_pool.node.supervision.processes import bound_to_parent
+from hsm_pool.client.azure.proxy_settings import Proxy, ProxySettings, https_variable
+from hsm_pool.cloud.programs import network_variables
+from hsm_pool.cloud.routing import routes
+from hsm_pool.cloud.routing.private_network import Origin, credential_file
+from hsm_pool.node.process_control.processes import bound_to_parent
 
 _LOOPBACK_NAMES = ("localhost", "127.0.0.1")
 

@@ -23,8 +23,9 @@ from hsm_pool.cli.common.options import EXISTING_FILE, data_directory_option
 from hsm_pool.cli.common.programs import hint_for_file
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.common.terminal import echo
-from hsm_pool.cli.pool import cloud_options, run_report, strict_options
-from hsm_pool.cli.pool.network_options import (
+from hsm_pool.cli.pool import cloud_options, strict_options
+from hsm_pool.cli.pool.programs import run_report
+from hsm_pool.cli.pool.programs.network_options import (
     check_region,
     inherited_proxies,
     isolated_variables,
@@ -32,16 +33,17 @@ from hsm_pool.cli.pool.network_options import (
     origin_of,
     own_gateway,
 )
-from hsm_pool.cli.pool.temporary_pool import reusable_pool, temporary_pool
-from hsm_pool.client import development_client
+from hsm_pool.cli.pool.programs.temporary_pool import reusable_pool, temporary_pool
 from hsm_pool.client.connection import Connection
-from hsm_pool.cloud import app_settings, rejections, routes
-from hsm_pool.cloud.environment import Environment
 from hsm_pool.cloud.isolation import destinations
-from hsm_pool.cloud.private_network import Origin
-from hsm_pool.common import run_tags
-from hsm_pool.common.atomic_write import write_atomically
-from hsm_pool.node.supervision.processes import with_parent_death_signal
+from hsm_pool.cloud.programs import app_settings
+from hsm_pool.cloud.programs.environment import Environment
+from hsm_pool.cloud.routing import rejections, routes
+from hsm_pool.cloud.routing.private_network import Origin
+from hsm_pool.common.audit import run_tags
+from hsm_pool.common.files.atomic_write import write_atomically
+from hsm_pool.data_directory import development_client
+from hsm_pool.node.process_control.processes import with_parent_death_signal
 
 _FORWARDED: Final = frozenset(
     {signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2}

@@ -23,8 +23,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from hsm_pool.cli.common.suggestions import firewall_hints, print_next_steps, with_pool_options
 from hsm_pool.cli.common.terminal import echo
-from hsm_pool.client import region_files, shared_rest_port, tokens
-from hsm_pool.client.compat_summary import (
+from hsm_pool.client import region_files, tokens
+from hsm_pool.client.azure import shared_rest_port
+from hsm_pool.client.azure.compat_summary import (
     POLICY_GAP,
     Finding,
     no_response_from,
@@ -32,22 +33,22 @@ from hsm_pool.client.compat_summary import (
     summary_lines,
 )
 from hsm_pool.client.connection import Connection, NoClient, NoConnection
-from hsm_pool.cloud import routes
-from hsm_pool.cloud.settings import hosted_directory
+from hsm_pool.cloud.routing import routes
 from hsm_pool.common import timestamps
-from hsm_pool.common.compat_rules import (
+from hsm_pool.common.azure.compat_rules import (
     BACKUP_OUTSIDE_STORE,
     EXCLUDED_REGION,
     LOST_CHANGES,
     PLACEHOLDER,
     REGION_LAG,
 )
+from hsm_pool.data_directory.cloud_settings import hosted_directory
 from hsm_pool.errors import MHSMError, VaultNotFound
-from hsm_pool.node.supervision.processes import state_of
+from hsm_pool.node.process_control.processes import state_of
 
 if TYPE_CHECKING:
     from hsm_pool.client.pool import Pool
-    from hsm_pool.common.audit_record import AuditRecord
+    from hsm_pool.common.audit.audit_record import AuditRecord
 
 _FINDINGS_TIMEOUT_SECONDS: Final = 3.0
 _FETCH_ERRORS: Final = (tokens.NoIssuer, OSError, ValueError, http.client.HTTPException)
@@ -165,7 +166,7 @@ def summarize_findings(
     findings: list[Finding] = [SimpleNamespace(**finding) for finding in (*labeled, *report["findings"])]
     gaps = policy_overflow(findings, report["discarded"])
     if hosted_directory(Path(connection.data_directory), "").exists():
-        from hsm_pool.tools import hosted_findings  # slow to import
+        from hsm_pool.tools.policy import hosted_findings  # slow to import
 
         hosted, hosted_gaps = hosted_findings.read(connection, since_ms)
         findings += hosted

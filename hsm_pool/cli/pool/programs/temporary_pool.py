@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING, Final
 from hsm_pool.cli.common import programs
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.terminal import echo
-from hsm_pool.cli.pool import prerequisites
-from hsm_pool.common import interpreter
-from hsm_pool.node.supervision.processes import with_parent_death_signal
-from hsm_pool.tools.interruption import interruptible
-from hsm_pool.tools.temporary_data import temporary_data_directory
+from hsm_pool.cli.pool.up import prerequisites
+from hsm_pool.common.process import interpreter
+from hsm_pool.node.process_control.processes import with_parent_death_signal
+from hsm_pool.tools.harness.interruption import interruptible
+from hsm_pool.tools.harness.temporary_data import temporary_data_directory
 
 if TYPE_CHECKING:
     from hsm_pool.seed import Seed
@@ -65,7 +65,7 @@ def reusable_pool(name: str | None, seed_file: Path | None, options: Sequence[st
 def _start(directory: Path, name: str | None, options: Sequence[str], seed: Seed | None = None) -> list[str]:
     """Run ``mhsm up``, and return its warnings. Exit if it fails."""
     command = [
-        *interpreter.module_command("hsm_pool.cli.pool.with_loaded_seed" if seed else "hsm_pool.cli"),
+        *interpreter.module_command("hsm_pool.cli.pool.up.with_loaded_seed" if seed else "hsm_pool.cli"),
         "up",
         "--ignore-env",
         "--activate",

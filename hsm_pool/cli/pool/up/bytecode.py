@@ -13,11 +13,15 @@ import sys
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from hsm_pool.node.supervision import trial_import
+from hsm_pool.node.process_control import trial_import
 
 _LIBRARIES: Final = ("structlog", "shamir_mnemonic")
 """Two small libraries whose state stands for that of all others, which would take too long to check."""
-_COMMAND_CODE: Final = ("hsm_pool.cli.main", "hsm_pool.cli.pool", "hsm_pool.tools.development_officers")
+_COMMAND_CODE: Final = (
+    "hsm_pool.cli.main",
+    "hsm_pool.cli.pool",
+    "hsm_pool.tools.development.development_officers",
+)
 
 
 def ensure_compiled(on_progress: Callable[[str], None]) -> None:

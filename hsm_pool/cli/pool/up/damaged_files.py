@@ -12,7 +12,7 @@ from hsm_pool.cli.common.suggestions import print_next_steps, quote, with_pool_o
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.node.files import damage, inventory
 from hsm_pool.node.files.table import Recovery
-from hsm_pool.node.supervision.process_facts import supervisor_process_id
+from hsm_pool.node.process_control.process_facts import supervisor_process_id
 
 REASON = "FILE_DAMAGED"
 
@@ -55,8 +55,8 @@ def check_before_start(directory: Path, accepted: Sequence[Path]) -> None:
 
 
 def _accept(directory: Path, accepted: Sequence[Path], found: list[damage.Damage]) -> None:
-    from hsm_pool.cli.pool import outdated_disk  # both are slow to import
-    from hsm_pool.node.files import losses
+    from hsm_pool.cli.pool.up import outdated_disk  # both are slow to import
+    from hsm_pool.node.cloud import losses
 
     by_path = {each.path.resolve(): each for each in found}
     chosen = []

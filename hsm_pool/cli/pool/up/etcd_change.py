@@ -11,12 +11,12 @@ from urllib.parse import urlsplit
 
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.terminal import echo
-from hsm_pool.client import node_settings
 from hsm_pool.client.command_failures import ETCD_UNUSABLE
-from hsm_pool.client.data_directory import node_directory
-from hsm_pool.common import etcd_versions
-from hsm_pool.common.etcd_versions import Version
+from hsm_pool.common.health import etcd_versions
+from hsm_pool.common.health.etcd_versions import Version
 from hsm_pool.common.settings import StoreMemberSettings
+from hsm_pool.data_directory import node_settings
+from hsm_pool.data_directory.pool_files import node_directory
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.etcd import etcd_binary, etcd_package, member_data, store_member, version_record
 from hsm_pool.node.etcd.member_data import V3_REQUESTS_SINCE, Minor

@@ -12,8 +12,8 @@ import click
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.client.connection import NoConnection, load_connection
-from hsm_pool.common.process_environment import DISABLE_HARDENING, OPTIONAL_MEASURES
-from hsm_pool.node.supervision.process_facts import supervisor_process_id
+from hsm_pool.common.process.process_environment import DISABLE_HARDENING, OPTIONAL_MEASURES
+from hsm_pool.node.process_control.process_facts import supervisor_process_id
 
 
 def _parse(context: click.Context, parameter: click.Parameter, values: tuple[str, ...]) -> list[str]:

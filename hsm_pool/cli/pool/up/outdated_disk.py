@@ -6,19 +6,19 @@ from pathlib import Path
 
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.terminal import echo
-from hsm_pool.client import data_directory, node_settings
+from hsm_pool.data_directory import node_settings, pool_files
 from hsm_pool.node.etcd import member_log, store_disk
-from hsm_pool.node.supervision import partition_admission
+from hsm_pool.node.node_agent import partition_admission
 
 
 def find_node(directory: Path, path: Path) -> int | None:
     """Return the node's index if ``path`` is the store of one machine of three. Exit if it has no log."""
-    if not data_directory.is_pool(directory):
+    if not pool_files.is_pool(directory):
         return None
-    indexes = data_directory.local_nodes(data_directory.pool_settings(directory))
+    indexes = pool_files.local_nodes(pool_files.pool_settings(directory))
     if len(indexes) != 1:
         return None
-    store = data_directory.node_directory(directory, indexes[0]) / "store"
+    store = pool_files.node_directory(directory, indexes[0]) / "store"
     if (directory / path).resolve() != store.resolve():
         return None
     if not member_log.exists(store):
@@ -30,7 +30,7 @@ def find_node(directory: Path, path: Path) -> int | None:
 
 
 def accept(directory: Path, index: int) -> None:
-    node = data_directory.node_directory(directory, index)
+    node = pool_files.node_directory(directory, index)
     admission = partition_admission.read(node_settings.agent(directory, index))
     store_disk.accept_loss(node, admission.number)
     echo(

@@ -11,26 +11,28 @@ from typing import TYPE_CHECKING, Any, Literal
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.input_files import errors_for_file, read_value
 from hsm_pool.cli.common.suggestions import command_line_with
-from hsm_pool.cli.pool import rest_format_options, start_failures, strict_options
+from hsm_pool.cli.pool import strict_options
 from hsm_pool.cli.pool.setup_command import find_or_fetch_etcd
-from hsm_pool.cli.pool.up_options import PaymentOptions, PoolOptions
-from hsm_pool.client import data_directory, node_settings
+from hsm_pool.cli.pool.up import rest_format_options, start_failures
+from hsm_pool.cli.pool.up.up_options import PaymentOptions, PoolOptions
 from hsm_pool.client.command_failures import ETCD_UNUSABLE
 from hsm_pool.client.region_files import RegionFiles
-from hsm_pool.cloud import settings as cloud_settings
-from hsm_pool.common import metrics_address, rest_formats, settings
-from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common import settings
+from hsm_pool.common.azure import rest_formats
+from hsm_pool.common.files.atomic_write import write_atomically
+from hsm_pool.common.network import metrics_address
 from hsm_pool.common.settings import (
     AttestationAuthority,
     PaymentSettings,
     TraceSettings,
     check_external_key_manager,
 )
+from hsm_pool.data_directory import cloud_settings, node_settings, pool_files
 from hsm_pool.limits import ATTESTATION_AUTHORITIES_MAX
 from hsm_pool.node.etcd import etcd_binary
 from hsm_pool.node.files import inventory, table
+from hsm_pool.node.process_control.process_facts import supervisor_process_id
 from hsm_pool.node.provisioning import ports, stored_rest_formats
-from hsm_pool.node.supervision.process_facts import supervisor_process_id
 
 if TYPE_CHECKING:
     from hsm_pool.node.provisioning import layout
@@ -77,15 +79,15 @@ def new_pool(options: PoolOptions, *, find_etcd: bool) -> layout.NewPool:
 def store_options(directory: Path, options: PoolOptions, explicit: Collection[str]) -> None:
     """Save the options that the user gave for an existing pool. Exit if an option cannot be changed."""
     try:
-        pool = data_directory.pool_settings(directory)
-    except (OSError, ValueError, data_directory.DirectoryRefused) as refused:
+        pool = pool_files.pool_settings(directory)
+    except (OSError, ValueError, pool_files.DirectoryRefused) as refused:
         fail(str(refused), "choose another --data-dir")
-    nodes = data_directory.local_nodes(pool)
+    nodes = pool_files.local_nodes(pool)
     if not nodes:
         fail(
             f"{directory} is an operator directory: start each machine from its own directory", "mhsm status"
         )
-    if pool["format"] == data_directory.MACHINE_FORMAT and "etcd_binary" not in explicit:
+    if pool["format"] == pool_files.MACHINE_FORMAT and "etcd_binary" not in explicit:
         _find_etcd(None)  # the machine that created the directory may have had another etcd, or none
     _check_settings(directory, nodes)
     rest_port = _changed_rest_port(directory, options.rest_port)
@@ -95,7 +97,7 @@ def store_options(directory: Path, options: PoolOptions, explicit: Collection[st
     if "etcd_binary" in explicit:
         chosen_etcd = _find_etcd(options.etcd_binary)
     if supervisor_process_id(directory) is None:
-        from hsm_pool.cli.pool import etcd_change  # slow: it imports protobuf
+        from hsm_pool.cli.pool.up import etcd_change  # slow: it imports protobuf
 
         etcd_change.check(directory, chosen_etcd)
     if not explicit:
@@ -141,7 +143,7 @@ def _changed_rest_port(directory: Path, wanted: int | None) -> int | None:
     try:
         if wanted in (ports.rest_port(directory), None):
             return None
-    except data_directory.DirectoryRefused as damaged:
+    except pool_files.DirectoryRefused as damaged:
         if wanted is None:
             fail(str(damaged), "mhsm up --rest-port PORT")
     if not ports.has_shared_port(directory):
@@ -196,7 +198,7 @@ def store_payment_options(directory: Path, options: PaymentOptions) -> None:
         return
     from hsm_pool.node.provisioning import payment_settings  # only a pool with a Payment HSM loads its code
 
-    if data_directory.pool_settings(directory)["format"] != data_directory.POOL_FORMAT:
+    if pool_files.pool_settings(directory)["format"] != pool_files.POOL_FORMAT:
         if options == PaymentOptions(payment=False):
             return
         fail("--payment is for a pool on one machine", "mhsm help payment")
@@ -269,7 +271,7 @@ def store_credentials(directory: Path, chosen: dict[str, str]) -> None:
 
 def usable_etcd(configured: str | None) -> str:
     """Return the binary for a new pool, and print its version."""
-    from hsm_pool.cli.pool import etcd_change  # slow: it imports protobuf
+    from hsm_pool.cli.pool.up import etcd_change  # slow: it imports protobuf
 
     binary = _find_etcd(configured)
     etcd_change.announce(etcd_change.version_of(binary))

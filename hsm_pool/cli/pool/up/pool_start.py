@@ -12,19 +12,19 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from hsm_pool.cli.pool import bytecode, start_failures
-from hsm_pool.cli.pool.supervisor_launcher import SupervisorLauncher, make_paths_absolute
+from hsm_pool.cli.pool.up import bytecode, start_failures
+from hsm_pool.cli.pool.up.supervisor_launcher import SupervisorLauncher, make_paths_absolute
 from hsm_pool.client import region_files
 from hsm_pool.client.command_failures import STILL_STARTING
 from hsm_pool.client.connection import NoConnection, PoolElsewhere, load_connection
-from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.common.settings import listened_on
+from hsm_pool.data_directory import cloud_settings
 from hsm_pool.limits import START_SECONDS_DEFAULT
+from hsm_pool.node.process_control import partition_states
+from hsm_pool.node.process_control.process_facts import local_supervisor, supervisor_process_id
 from hsm_pool.node.provisioning import ports
-from hsm_pool.node.supervision import partition_states
-from hsm_pool.node.supervision.process_facts import local_supervisor, supervisor_process_id
 from hsm_pool.status import firmware, process_failures
-from hsm_pool.tools.interruption import defer_signals
+from hsm_pool.tools.harness.interruption import defer_signals
 
 if TYPE_CHECKING:
     from hsm_pool.client.connection import Connection
@@ -177,8 +177,10 @@ class PoolStart:
         Raises:
             NotStarted: The wait timed out, or more than one node failed to start.
         """
-        from hsm_pool.cli.pool.start_readiness import Readiness  # slow: imported while the supervisor starts
-        from hsm_pool.common.probes import ConnectionFault
+        from hsm_pool.cli.pool.up.start_readiness import (
+            Readiness,
+        )  # slow: imported while the supervisor starts
+        from hsm_pool.common.network.probes import ConnectionFault
 
         began = time.monotonic()
         faultless_at = began
@@ -287,7 +289,7 @@ class PoolStart:
 
     def await_cloud(self) -> None:
         """Wait until the cloud process and the gateway accept connections, or raise NotStarted."""
-        from hsm_pool.cli.pool.start_readiness import accepts_connections
+        from hsm_pool.cli.pool.up.start_readiness import accepts_connections
 
         deadline = time.monotonic() + self._timeout_seconds
         while connection := self._connection():

@@ -10,9 +10,9 @@ from pathlib import Path
 from hsm_pool.cli.common import programs
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.terminal import echo
-from hsm_pool.client import node_settings
 from hsm_pool.client.command_failures import ETCD_UNUSABLE
 from hsm_pool.common import settings
+from hsm_pool.data_directory import node_settings
 from hsm_pool.node.etcd import etcd_binary
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import click
 
 from hsm_pool.cli.common.terminal import echo
-from hsm_pool.common import rest_formats
+from hsm_pool.common.azure import rest_formats
 from hsm_pool.node.provisioning import stored_rest_formats
 
 option = click.option(

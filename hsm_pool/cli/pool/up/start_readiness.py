@@ -10,7 +10,7 @@ import time
 from typing import TYPE_CHECKING, NamedTuple
 
 from hsm_pool.client.pool import Pool
-from hsm_pool.common.probes import ConnectionFault
+from hsm_pool.common.network.probes import ConnectionFault
 from hsm_pool.common.settings import listened_on
 from hsm_pool.errors import MHSMError
 from hsm_pool.status import reachability

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from hsm_pool.cli.common.terminal import echo
-from hsm_pool.client import data_directory, node_settings
+from hsm_pool.data_directory import node_settings, pool_files
 from hsm_pool.limits import PARTITIONS, STORE_QUOTA_BYTES_NEEDED
 
 _SECTIONS = {node_settings.AGENT_FILE: "store_member", node_settings.PARTITION_FILE: "store"}
@@ -37,12 +37,12 @@ def check(directory: Path) -> None:
 
 
 def _read(directory: Path) -> list[_SettingsFile]:
-    if data_directory.pool_settings(directory)["format"] != data_directory.POOL_FORMAT:
+    if pool_files.pool_settings(directory)["format"] != pool_files.POOL_FORMAT:
         return []
     files = []
     for index in range(PARTITIONS):
         for name, section in _SECTIONS.items():
-            path = data_directory.node_directory(directory, index) / name
+            path = pool_files.node_directory(directory, index) / name
             try:
                 if node_settings.error_in(path):
                     return []  # the start reports a damaged file

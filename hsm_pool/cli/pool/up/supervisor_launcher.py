@@ -10,10 +10,10 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.common import interpreter, process_environment
+from hsm_pool.common.process import interpreter, process_environment
 from hsm_pool.node.forking import launch
-from hsm_pool.node.supervision import processes
-from hsm_pool.tools.interruption import defer_signals
+from hsm_pool.node.process_control import processes
+from hsm_pool.tools.harness.interruption import defer_signals
 
 _PADDING: Final = " " * 1024
 """Reserves space in the template's command line, which each fork overwrites with its own."""

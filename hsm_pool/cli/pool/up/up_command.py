@@ -26,9 +26,8 @@ from hsm_pool.cli.common.input_files import read_token
 from hsm_pool.cli.common.options import data_directory_option, json_option
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.common.terminal import echo, escape
-from hsm_pool.cli.pool import (
-    apply_command,
-    cloud_options,
+from hsm_pool.cli.pool import apply_command, cloud_options
+from hsm_pool.cli.pool.up import (
     damaged_files,
     hardening_option,
     pool_settings,
@@ -38,20 +37,21 @@ from hsm_pool.cli.pool import (
     task_limit,
     up_options,
 )
-from hsm_pool.cli.pool.supervisor_launcher import SupervisorLauncher
-from hsm_pool.cli.pool.up_options import SECRET_VARIABLE, CloudOptions, PaymentOptions, PoolOptions
-from hsm_pool.client import data_directory, development_client, region_files
+from hsm_pool.cli.pool.up.supervisor_launcher import SupervisorLauncher
+from hsm_pool.cli.pool.up.up_options import SECRET_VARIABLE, CloudOptions, PaymentOptions, PoolOptions
+from hsm_pool.client import region_files
 from hsm_pool.client.connection import load_connection
-from hsm_pool.common import starting
-from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.files.atomic_write import write_atomically
+from hsm_pool.common.health import starting
+from hsm_pool.data_directory import development_client, pool_files
 from hsm_pool.errors import InvalidField, MHSMError
 from hsm_pool.identity import issuer_key_cache
 from hsm_pool.limits import PARTITIONS
-from hsm_pool.node.supervision.log_follower import LogFollower
-from hsm_pool.tools.interruption import interruptible
+from hsm_pool.node.process_control.log_follower import LogFollower
+from hsm_pool.tools.harness.interruption import interruptible
 
 if TYPE_CHECKING:
-    from hsm_pool.tools.new_officers import NewOfficers
+    from hsm_pool.tools.development.new_officers import NewOfficers
     from mhsm.enclave.v1.enclave_pb2 import PartitionState
 
 _SECRET_FILE_BYTES_MAX: Final = 4096
@@ -112,7 +112,7 @@ def up(
     programs.require_setpriv()
     hardening_option.apply(directory, disable_hardening)
     with interruptible(), task_limit.explained(), ExitStack() as stack:
-        is_new = not data_directory.is_pool(directory)
+        is_new = not pool_files.is_pool(directory)
         launcher = SupervisorLauncher(directory, start_timeout)
         may_fork = is_new and (activate or pool.testing) and not foreground
         stack.enter_context(launcher.preloading() if may_fork else nullcontext())
@@ -167,7 +167,7 @@ def up(
         if (keys := issuer_key_cache.status(directory)) and (keys["error"] or not keys["fetched_at"]):
             echo(issuer_key_cache.describe(keys), err=True)
         _report_failed_node(start)
-        from hsm_pool.cli.pool import up_report
+        from hsm_pool.cli.pool.up import up_report
 
         up_report.report_started(directory, states, start, created=created, as_json=as_json)
 
@@ -244,8 +244,8 @@ def _create_pool(directory: Path, options: PoolOptions) -> bool:
         pool_id = layout.provision(directory, new)
     except pool_start.NotStarted as full:
         fail(str(full), "choose another --data-dir")
-    except (data_directory.DirectoryRefused, OSError) as error:
-        if data_directory.is_pool(directory):
+    except (pool_files.DirectoryRefused, OSError) as error:
+        if pool_files.is_pool(directory):
             return False
         if isinstance(error, OSError):
             raise
@@ -255,12 +255,12 @@ def _create_pool(directory: Path, options: PoolOptions) -> bool:
 
 
 def _is_one_machine_of_three(directory: Path) -> bool:
-    return bool(data_directory.pool_settings(directory)["format"] == data_directory.MACHINE_FORMAT)
+    return bool(pool_files.pool_settings(directory)["format"] == pool_files.MACHINE_FORMAT)
 
 
 def _prepare_payment(directory: Path) -> None:
     if load_connection(directory).payment:
-        from hsm_pool.tools import development_payment
+        from hsm_pool.tools.development import development_payment
 
         development_payment.prepare(directory)
 
@@ -276,7 +276,9 @@ def _start_and_activate(
     """
     with _starting(start, as_json=as_json):
         start.begin()
-        importlib.import_module("hsm_pool.tools.development_officers")  # slow, so it overlaps with the start
+        importlib.import_module(
+            "hsm_pool.tools.development.development_officers"
+        )  # slow, so it overlaps with the start
 
         states = start.await_ready(first_only=generated is not None and not start.joined)
 
@@ -310,9 +312,9 @@ def _activate_or_unlock(
     for all partitions and returns their states. ``generated`` is None unless the caller has already started
     to generate the keys for a new pool.
     """
-    from hsm_pool.cli.pool import up_report
+    from hsm_pool.cli.pool.up import up_report
     from hsm_pool.client.errors import PoolUnreachable
-    from hsm_pool.tools import development_officers
+    from hsm_pool.tools.development import development_officers
     from mhsm.enclave.v1 import enclave_pb2
 
     if len(states) < PARTITIONS and states != [enclave_pb2.PARTITION_STATE_PROVISIONED]:
@@ -427,14 +429,14 @@ def _progress(*, as_json: bool) -> Iterator[Callable[[str], None]]:
 
 
 def _generate_officers() -> NewOfficers:
-    from hsm_pool.tools import new_officers
+    from hsm_pool.tools.development import new_officers
 
     return new_officers.generate()
 
 
 def _check_admission_policy(directory: Path) -> None:
     """Exit if the admission policy file is invalid, because the partitions would fail to start."""
-    file = directory / data_directory.ADMISSION_POLICY
+    file = directory / pool_files.ADMISSION_POLICY
     if not file.exists():
         return
     from hsm_pool.partition.attestation import admission_policy  # slow to import
@@ -462,9 +464,9 @@ def _export_ca_certificates(directory: Path, target: Path) -> None:
     mhsm-truststore.p12 is that bundle in the form of a Java trust store. mhsm-grpc.json has the settings
     for --grpc-port.
     """
-    from hsm_pool.client.azure_environment import write_authorities
-    from hsm_pool.cloud.java import java_trust_store
-    from hsm_pool.cloud.settings import authority_files
+    from hsm_pool.client.azure.azure_environment import write_authorities
+    from hsm_pool.cloud.programs.java import java_trust_store
+    from hsm_pool.data_directory.cloud_settings import authority_files
 
     connection = load_connection(directory)
     own = [Path(connection.client_ca_file)]

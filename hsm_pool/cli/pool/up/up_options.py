@@ -16,14 +16,9 @@ import click
 from click.core import ParameterSource
 
 from hsm_pool.cli.common.options import EXISTING_FILE, collect, combine
-from hsm_pool.cli.pool import (
-    cloud_options,
-    hardening_option,
-    metrics_option,
-    rest_format_options,
-    strict_options,
-)
-from hsm_pool.cloud import settings as cloud_settings
+from hsm_pool.cli.pool import cloud_options, strict_options
+from hsm_pool.cli.pool.up import hardening_option, metrics_option, rest_format_options
+from hsm_pool.data_directory import cloud_settings
 from hsm_pool.limits import (
     FIRST_USER_ID,
     FIRST_USER_ID_MAX,

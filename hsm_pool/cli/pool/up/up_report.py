@@ -11,13 +11,12 @@ from hsm_pool.cli.common import inactive_pool
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.suggestions import given_data_directory
 from hsm_pool.cli.common.terminal import echo
-from hsm_pool.cli.pool import pool_start
+from hsm_pool.cli.pool.up import pool_start
 from hsm_pool.cli.security_domain.ceremony_progress import download_command
-from hsm_pool.client import node_settings
 from hsm_pool.client.connection import load_connection
-from hsm_pool.client.data_directory import node_directory
-from hsm_pool.cloud import settings as cloud_settings
-from hsm_pool.common import metrics_address
+from hsm_pool.common.network import metrics_address
+from hsm_pool.data_directory import cloud_settings, node_settings
+from hsm_pool.data_directory.pool_files import node_directory
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.provisioning import ports
 from mhsm.enclave.v1 import enclave_pb2

@@ -14,7 +14,7 @@ from hsm_pool.cloud.messages import ApiError
 from hsm_pool.cloud.templates.placeholders import Origins, derive, guess_as, merge, origins_of
 from hsm_pool.cloud.templates.resources import Resource
 from hsm_pool.cloud.templates.values import Placeholder
-from hsm_pool.common.arm_json import field_at
+from hsm_pool.common.azure.arm_json import field_at
 
 _GRANTS: Final[dict[str, tuple[str, ...]]] = {
     "microsoft.authorization/roleassignments": ("principalId", "roleDefinitionId", "scope", "condition"),

@@ -25,7 +25,7 @@ from hsm_pool.cloud.resource_manager.providers.recorded import (
 from hsm_pool.cloud.resource_manager.stored import NO_EFFECT_HEADER
 from hsm_pool.cloud.templates.errors import TemplateError
 from hsm_pool.cloud.templates.values import REDACTED, is_secure, mark_like, redact, reveal
-from hsm_pool.common.resource_ids import ResourceId
+from hsm_pool.common.azure.resource_ids import ResourceId
 from hsm_pool.errors import InvalidField
 
 _FINAL_STATES: Final = ("Succeeded", "Failed", "Canceled")

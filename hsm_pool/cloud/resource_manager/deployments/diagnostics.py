@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from typing import Final
 
-from hsm_pool.common.resource_ids import ResourceId
+from hsm_pool.common.azure.resource_ids import ResourceId
 
 ROUTINE_CODES: Final = (
     "ResourceOnlyRecorded",

@@ -17,7 +17,7 @@ from hsm_pool import limits
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError
 from hsm_pool.common import timestamps
-from hsm_pool.common.resource_ids import ResourceId
+from hsm_pool.common.azure.resource_ids import ResourceId
 
 TYPE: Final = "Microsoft.Resources/deployments"
 _INTERRUPTED: Final = {

@@ -17,8 +17,8 @@ from hsm_pool.cloud.resource_manager.app_references import AppReferences
 from hsm_pool.cloud.resource_manager.deployments.history import TYPE, History, Run
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
 from hsm_pool.cloud.resource_manager.provider import POLL_SOON, ArmCall, ResourceType, group_not_found
-from hsm_pool.common.resource_ids import GROUP_TYPE, ResourceId
-from hsm_pool.common.threads import try_start
+from hsm_pool.common.azure.resource_ids import GROUP_TYPE, ResourceId
+from hsm_pool.common.process.threads import try_start
 
 if TYPE_CHECKING:
     from hsm_pool.cloud.resource_manager.deployments.runner import Runner

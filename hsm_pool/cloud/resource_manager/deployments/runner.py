@@ -42,8 +42,8 @@ from hsm_pool.cloud.templates.scopes import Context
 from hsm_pool.cloud.templates.template import Pending, has_unknown
 from hsm_pool.cloud.templates.type_checks import expect, part
 from hsm_pool.cloud.templates.values import is_secure, redact
+from hsm_pool.common.azure.resource_ids import GROUP_TYPE, SUBSCRIPTION_TYPE, ResourceId
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.common.resource_ids import GROUP_TYPE, SUBSCRIPTION_TYPE, ResourceId
 from hsm_pool.errors import InvalidField
 
 _T = TypeVar("_T")

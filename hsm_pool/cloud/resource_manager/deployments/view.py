@@ -17,8 +17,8 @@ from hsm_pool.cloud.templates import placeholders
 from hsm_pool.cloud.templates.plan import without_nulls
 from hsm_pool.cloud.templates.resources import Resource
 from hsm_pool.cloud.templates.values import REDACTED, OpenObject, is_secure, mark
-from hsm_pool.common import placeholder_text
-from hsm_pool.common.resource_ids import ResourceId
+from hsm_pool.common.azure import placeholder_text
+from hsm_pool.common.azure.resource_ids import ResourceId
 
 _COMPLETE_NAMESPACES: Final = (
     "microsoft.keyvault/",

@@ -12,8 +12,8 @@ from operator import contains, eq, ge, gt, le, lt
 from typing import Any, Final, NamedTuple
 
 from hsm_pool.cloud.documents import Document
+from hsm_pool.common.azure.request_schema import Schema
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.common.request_schema import Schema
 
 FIELD: Final = "advancedFilters"
 SCHEMA: Final = Schema("operatorType", "key", "value", "values")

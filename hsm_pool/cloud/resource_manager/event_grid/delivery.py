@@ -29,9 +29,10 @@ from hsm_pool.cloud.resource_manager.event_grid.queues import EventQueue, Pendin
 from hsm_pool.cloud.resource_manager.event_grid.subscriptions import ALIAS, SOURCE, admits
 from hsm_pool.cloud.resource_manager.event_grid.webhooks import WebhookError, Webhooks
 from hsm_pool.cloud.resource_manager.first_pool import Connections, FirstPool
-from hsm_pool.common import event_feed, logs
-from hsm_pool.common.resource_ids import ResourceId
-from hsm_pool.common.threads import try_start
+from hsm_pool.common import logs
+from hsm_pool.common.azure import event_feed
+from hsm_pool.common.azure.resource_ids import ResourceId
+from hsm_pool.common.process.threads import try_start
 
 FILE: Final = "deliveries.db"
 """The queues, in the cloud process's directory. They are apart from the resources, so that saving them delays

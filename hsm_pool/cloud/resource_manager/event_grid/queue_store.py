@@ -11,7 +11,7 @@ import structlog
 from hsm_pool.cloud.documents import DocumentStore
 from hsm_pool.cloud.messages import ApiError
 from hsm_pool.cloud.resource_manager.event_grid.queues import EventQueue
-from hsm_pool.common.threads import try_start
+from hsm_pool.common.process.threads import try_start
 
 _SAVE_SECONDS: Final = 1.0
 _POSITION: Final = "/position"

@@ -35,9 +35,9 @@ from hsm_pool.cloud.resource_manager.providers import vaults
 from hsm_pool.cloud.resource_manager.providers.identity_blocks import IdentityBlocks
 from hsm_pool.cloud.resource_manager.providers.recorded import WrittenTypes
 from hsm_pool.cloud.resource_manager.stored import NO_EFFECT_HEADER, StoredResources, returned_fields
-from hsm_pool.common import compat_rules, event_feed
+from hsm_pool.common.azure import compat_rules, event_feed
+from hsm_pool.common.azure.resource_ids import ResourceId
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.common.resource_ids import ResourceId
 
 _NAME: Final = re.compile(r"[A-Za-z0-9-]{3,64}")
 _VAULT_TOPIC: Final = "Microsoft.KeyVault.vaults"

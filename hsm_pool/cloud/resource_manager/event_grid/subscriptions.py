@@ -10,9 +10,9 @@ from typing import Final
 from hsm_pool.cloud.documents import Document
 from hsm_pool.cloud.resource_manager.event_grid import advanced_filters
 from hsm_pool.cloud.resource_manager.event_grid.webhooks import Endpoint, WebhookError
-from hsm_pool.common import request_schema
+from hsm_pool.common.azure import request_schema
+from hsm_pool.common.azure.request_schema import Schema, Unsupported
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.common.request_schema import Schema, Unsupported
 
 TYPE: Final = "Microsoft.EventGrid/eventSubscriptions"
 TOPIC_TYPE: Final = "Microsoft.EventGrid/systemTopics"

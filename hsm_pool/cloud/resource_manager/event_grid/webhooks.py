@@ -23,9 +23,9 @@ from urllib.parse import urlsplit
 import httptools
 
 from hsm_pool import limits
-from hsm_pool.cloud import routes
-from hsm_pool.cloud.settings import BLOB_DOMAIN, PROBE_DOMAINS
-from hsm_pool.common import azure_hosts
+from hsm_pool.cloud.routing import routes
+from hsm_pool.common.azure import azure_hosts
+from hsm_pool.data_directory.cloud_settings import BLOB_DOMAIN, PROBE_DOMAINS
 
 Address = IPv4Address | IPv6Address
 _PRINTABLE: Final = re.compile(r"[!-~]+")

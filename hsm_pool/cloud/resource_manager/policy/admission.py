@@ -16,8 +16,8 @@ from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError
 from hsm_pool.cloud.resource_manager.policy import assignments
 from hsm_pool.cloud.resource_manager.provider import ArmCall, ResourceType
-from hsm_pool.common import arm_json, compat_rules
-from hsm_pool.common.azure_policy.model import (
+from hsm_pool.common.azure import arm_json, compat_rules
+from hsm_pool.common.azure.azure_policy.model import (
     AssignedRule,
     Effect,
     ResourceFacts,
@@ -25,10 +25,10 @@ from hsm_pool.common.azure_policy.model import (
     Violation,
     evaluate,
 )
-from hsm_pool.common.azure_policy.pool_policy import ScopedRules
-from hsm_pool.common.azure_policy.resource_rules import CONNECTIONS
+from hsm_pool.common.azure.azure_policy.pool_policy import ScopedRules
+from hsm_pool.common.azure.azure_policy.resource_rules import CONNECTIONS
+from hsm_pool.common.azure.resource_ids import SUBSCRIPTION_KEY, ResourceId
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.common.resource_ids import SUBSCRIPTION_KEY, ResourceId
 
 DENIAL_CODE: Final = "RequestDisallowedByPolicy"
 TARGETS: Final = {target.lower(): target for target in (Target.VAULT, Target.HSM)}

@@ -13,14 +13,20 @@ from typing import Final
 from hsm_pool import limits
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError
-from hsm_pool.cloud.policy_catalog import DEFINITIONS
 from hsm_pool.cloud.resource_manager.policy import definitions
 from hsm_pool.cloud.resource_manager.policy.definitions import REFERENCE_ID
-from hsm_pool.common.azure_policy.model import AssignedRule, Definition, Values
-from hsm_pool.common.azure_policy.pool_policy import ScopedRules
+from hsm_pool.cloud.resource_manager.policy_catalog import DEFINITIONS
+from hsm_pool.common.azure.azure_policy.model import AssignedRule, Definition, Values
+from hsm_pool.common.azure.azure_policy.pool_policy import ScopedRules
+from hsm_pool.common.azure.request_schema import Schema, Unsupported
+from hsm_pool.common.azure.resource_ids import (
+    GROUP_TYPE,
+    SUBSCRIPTION_KEY,
+    SUBSCRIPTION_TYPE,
+    ResourceId,
+    contains,
+)
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.common.request_schema import Schema, Unsupported
-from hsm_pool.common.resource_ids import GROUP_TYPE, SUBSCRIPTION_KEY, SUBSCRIPTION_TYPE, ResourceId, contains
 
 TYPE: Final = "Microsoft.Authorization/policyAssignments"
 RULES: Final = "mhsmRules"

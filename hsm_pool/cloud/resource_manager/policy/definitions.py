@@ -10,9 +10,9 @@ from typing import Any, Final
 from hsm_pool import limits
 from hsm_pool.cloud.documents import Document
 from hsm_pool.cloud.messages import ApiError
-from hsm_pool.cloud.policy_catalog import DEFINITIONS
-from hsm_pool.common import request_schema
-from hsm_pool.common.azure_policy.model import (
+from hsm_pool.cloud.resource_manager.policy_catalog import DEFINITIONS
+from hsm_pool.common.azure import request_schema
+from hsm_pool.common.azure.azure_policy.model import (
     DEFINITIONS_PATH,
     Definition,
     Parameter,
@@ -20,8 +20,8 @@ from hsm_pool.common.azure_policy.model import (
     Values,
     resolve_parameters,
 )
+from hsm_pool.common.azure.request_schema import Schema
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.common.request_schema import Schema
 
 TYPE: Final = "Microsoft.Authorization/policyDefinitions"
 INITIATIVE_TYPE: Final = "Microsoft.Authorization/policySetDefinitions"

@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from hsm_pool.cloud.messages import ApiError, Response
-from hsm_pool.cloud.principals import Principals
 from hsm_pool.cloud.resource_manager.provider import Access, ArmCall, ResourceType
-from hsm_pool.common import azure_hosts
-from hsm_pool.common.azure_policy.pool_policy import EXEMPTION_ACTION
+from hsm_pool.cloud.tenant.principals import Principals
+from hsm_pool.common.azure import azure_hosts
+from hsm_pool.common.azure.azure_policy.pool_policy import EXEMPTION_ACTION
 
 
 class Exemptions:

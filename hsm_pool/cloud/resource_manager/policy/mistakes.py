@@ -8,7 +8,7 @@ from typing import Final
 from hsm_pool.cloud.documents import DocumentStore
 from hsm_pool.cloud.resource_manager.policy import assignments, definitions
 from hsm_pool.cloud.resource_manager.policy.definitions import REFERENCE_ID
-from hsm_pool.common.arm_json import field_at
+from hsm_pool.common.azure.arm_json import field_at
 from hsm_pool.common.json_fields import JsonFields
 
 _LENGTHS_MAX: Final = {"displayName": 128, "description": 512}

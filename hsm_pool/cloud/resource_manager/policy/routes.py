@@ -12,16 +12,16 @@ from typing import Final
 from hsm_pool import limits
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError, Response
-from hsm_pool.cloud.policy_catalog import DEFINITIONS
 from hsm_pool.cloud.resource_manager.policy import assignments, definitions, mistakes
 from hsm_pool.cloud.resource_manager.policy.definitions import INITIATIVE_TYPE
+from hsm_pool.cloud.resource_manager.policy_catalog import DEFINITIONS
 from hsm_pool.cloud.resource_manager.provider import Access, ArmCall, Handler, ResourceType
 from hsm_pool.cloud.resource_manager.providers.identity_blocks import IdentityBlocks
 from hsm_pool.cloud.resource_manager.stored import StoredResources
-from hsm_pool.common import compat_rules
-from hsm_pool.common.azure_policy.model import ParameterError
+from hsm_pool.common.azure import compat_rules
+from hsm_pool.common.azure.azure_policy.model import ParameterError
+from hsm_pool.common.azure.resource_ids import SUBSCRIPTION_KEY, SUBSCRIPTION_TYPE, ResourceId, contains
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.common.resource_ids import SUBSCRIPTION_KEY, SUBSCRIPTION_TYPE, ResourceId, contains
 from hsm_pool.errors import InvalidField
 
 _NAME_LENGTH_MAX: Final = 64

@@ -15,9 +15,9 @@ from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError, Response
 from hsm_pool.cloud.resource_manager import encrypted
 from hsm_pool.cloud.resource_manager.provider import ArmCall, ResourceType
-from hsm_pool.common import compat_rules
+from hsm_pool.common.azure import compat_rules
+from hsm_pool.common.azure.resource_ids import ResourceId
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.common.resource_ids import ResourceId
 
 TYPE: Final = "Microsoft.Storage/storageAccounts/blobServices/containers"
 _DELETION: Final = "container-deletion"

@@ -16,8 +16,8 @@ from hsm_pool.cloud.resource_manager.encrypted import PRIVATE
 from hsm_pool.cloud.resource_manager.fields import DEFAULT_LOCATION, location_name
 from hsm_pool.cloud.resource_manager.provider import ArmCall, Handler, ResourceType
 from hsm_pool.cloud.resource_manager.providers import identities
-from hsm_pool.common.arm_json import field_at, spelling
-from hsm_pool.common.resource_ids import ResourceId
+from hsm_pool.common.azure.arm_json import field_at, spelling
+from hsm_pool.common.azure.resource_ids import ResourceId
 
 CLUSTER_TYPE: Final = "microsoft.containerservice/managedclusters"
 _KUBELET: Final = ("properties", "identityProfile", "kubeletidentity", "resourceId")

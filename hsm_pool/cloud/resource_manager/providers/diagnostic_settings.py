@@ -24,11 +24,12 @@ from hsm_pool.cloud.resource_manager.providers import hsm_documents, storage_acc
 from hsm_pool.cloud.resource_manager.providers.recorded import WrittenTypes
 from hsm_pool.cloud.resource_manager.stored import NO_EFFECT_HEADER, StoredResources
 from hsm_pool.cloud.templates.values import REDACTED
-from hsm_pool.common import compat_rules, timestamps
-from hsm_pool.common.arm_json import field_at
+from hsm_pool.common import timestamps
+from hsm_pool.common.azure import compat_rules
+from hsm_pool.common.azure.arm_json import field_at
+from hsm_pool.common.azure.placeholder_text import contains_placeholder
+from hsm_pool.common.azure.resource_ids import ResourceId
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.common.placeholder_text import contains_placeholder
-from hsm_pool.common.resource_ids import ResourceId
 from hsm_pool.errors import InvalidField
 
 TYPE: Final = "Microsoft.Insights/diagnosticSettings"

@@ -15,8 +15,9 @@ from hsm_pool.cloud.resource_manager.encrypted import EncryptedResources, Encryp
 from hsm_pool.cloud.resource_manager.key_client import Cause, KeyUrl
 from hsm_pool.cloud.resource_manager.provider import ArmCall, ResourceType
 from hsm_pool.cloud.resource_manager.root_keys import MINUTE_MS, KeyChoice, RootKey, Service
-from hsm_pool.common import compat_rules, timestamps
-from hsm_pool.common.arm_json import folded
+from hsm_pool.common import timestamps
+from hsm_pool.common.azure import compat_rules
+from hsm_pool.common.azure.arm_json import folded
 from hsm_pool.common.json_fields import JsonFields
 
 TYPE: Final = "Microsoft.Compute/diskEncryptionSets"

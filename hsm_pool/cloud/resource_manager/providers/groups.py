@@ -20,9 +20,9 @@ from hsm_pool.cloud.resource_manager.fields import location_of, tags_of
 from hsm_pool.cloud.resource_manager.provider import Access, ArmCall, ResourceType, group_not_found
 from hsm_pool.cloud.resource_manager.providers.managed_hsms import ManagedHsms
 from hsm_pool.cloud.resource_manager.state import Group, Resources, Store
-from hsm_pool.common.request_schema import Schema
-from hsm_pool.common.resource_filters import RESOURCE_FIELDS, TAG_FIELDS
-from hsm_pool.common.resource_ids import GROUP_TYPE, SUBSCRIPTION_TYPE, ResourceId
+from hsm_pool.common.azure.request_schema import Schema
+from hsm_pool.common.azure.resource_filters import RESOURCE_FIELDS, TAG_FIELDS
+from hsm_pool.common.azure.resource_ids import GROUP_TYPE, SUBSCRIPTION_TYPE, ResourceId
 
 _NAME: Final = re.compile(r"[-\w.()]{0,89}[-\w()]")
 _SCHEMA: Final = Schema("id", "name", "type", "location", "tags", "managedBy", "properties")

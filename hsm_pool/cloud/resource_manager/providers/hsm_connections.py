@@ -16,9 +16,9 @@ from hsm_pool.cloud.messages import ApiError
 from hsm_pool.cloud.resource_manager.providers import private_endpoints
 from hsm_pool.cloud.resource_manager.providers.managed_hsms import ManagedHsms
 from hsm_pool.cloud.resource_manager.state import StateUnreadable
-from hsm_pool.common import private_link
-from hsm_pool.common.private_link import Connection
-from hsm_pool.common.resource_ids import ResourceId
+from hsm_pool.common.azure import private_link
+from hsm_pool.common.azure.private_link import Connection
+from hsm_pool.common.azure.resource_ids import ResourceId
 
 _POLL_SECONDS: Final = 1.0
 

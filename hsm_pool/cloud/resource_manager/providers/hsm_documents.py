@@ -17,11 +17,12 @@ from hsm_pool import limits
 from hsm_pool.cloud.resource_manager.fields import location_of, tags_of
 from hsm_pool.cloud.resource_manager.providers import hsm_regions
 from hsm_pool.cloud.resource_manager.state import ManagedHsm
-from hsm_pool.cloud.routes import HsmRoute, Status
-from hsm_pool.common import azure_hosts, private_link, system_data, timestamps
+from hsm_pool.cloud.routing.routes import HsmRoute, Status
+from hsm_pool.common import timestamps
+from hsm_pool.common.azure import azure_hosts, private_link, system_data
+from hsm_pool.common.azure.request_schema import Schema
 from hsm_pool.common.guids import GUID
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.common.request_schema import Schema
 
 TYPE: Final = "Microsoft.KeyVault/managedHSMs"
 SCHEMA: Final = Schema(

@@ -7,10 +7,10 @@ from collections.abc import Iterator
 from ipaddress import IPv4Network, ip_network
 from typing import Final
 
-from hsm_pool.cloud import balancer
 from hsm_pool.cloud.messages import ApiError
-from hsm_pool.cloud.routes import HsmRoute
-from hsm_pool.common import firewall
+from hsm_pool.cloud.routing import balancer
+from hsm_pool.cloud.routing.routes import HsmRoute
+from hsm_pool.common.azure import firewall
 from hsm_pool.common.json_fields import JsonFields
 
 _AZURE_IP_RULES_MAX: Final = 10

@@ -14,7 +14,7 @@ from hsm_pool.cloud.resource_manager import first_pool
 from hsm_pool.cloud.resource_manager.provider import ArmCall, ResourceType
 from hsm_pool.cloud.resource_manager.providers import hsm_documents
 from hsm_pool.cloud.resource_manager.providers.managed_hsms import ManagedHsms
-from hsm_pool.common import azure_hosts
+from hsm_pool.common.azure import azure_hosts
 
 _TYPE: Final = f"{hsm_documents.TYPE}/keys"
 

@@ -15,8 +15,8 @@ from hsm_pool.cloud.resource_manager.fields import DEFAULT_LOCATION, location_na
 from hsm_pool.cloud.resource_manager.provider import ArmCall
 from hsm_pool.cloud.resource_manager.providers.subscription import REGIONS
 from hsm_pool.cloud.resource_manager.state import Extension, ManagedHsm
-from hsm_pool.cloud.routes import HsmRoute, RegionRoute
-from hsm_pool.common import compat_rules
+from hsm_pool.cloud.routing.routes import HsmRoute, RegionRoute
+from hsm_pool.common.azure import compat_rules
 from hsm_pool.common.json_fields import JsonFields
 
 _NAMES: Final = tuple(location_name(name) for name in REGIONS if name != DEFAULT_LOCATION)

@@ -17,10 +17,10 @@ from hsm_pool.cloud.messages import ApiError
 from hsm_pool.cloud.resource_manager.fields import location_of
 from hsm_pool.cloud.resource_manager.provider import ArmCall, ResourceType
 from hsm_pool.cloud.resource_manager.stored import StoredResources
-from hsm_pool.common.directory_ids import new_application_id, new_id
+from hsm_pool.common.azure.directory_ids import new_application_id, new_id
+from hsm_pool.common.azure.request_schema import Schema, Unsupported
+from hsm_pool.common.azure.resource_ids import GROUP_TYPE
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.common.request_schema import Schema, Unsupported
-from hsm_pool.common.resource_ids import GROUP_TYPE
 
 TYPE: Final = "Microsoft.ManagedIdentity/userAssignedIdentities"
 _CREDENTIAL_TYPE: Final = f"{TYPE}/federatedIdentityCredentials"

@@ -17,10 +17,10 @@ from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError, Response
 from hsm_pool.cloud.resource_manager.provider import ArmCall, Handler, Provider, ResourceType
 from hsm_pool.cloud.resource_manager.providers import identities
-from hsm_pool.common import request_schema
+from hsm_pool.common.azure import request_schema
+from hsm_pool.common.azure.request_schema import Schema
+from hsm_pool.common.azure.resource_ids import ResourceId
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.common.request_schema import Schema
-from hsm_pool.common.resource_ids import ResourceId
 
 SYSTEM_TYPE: Final = "Microsoft.ManagedIdentity/identities"
 ATTACHED: Final = "attachedClientIds"

@@ -9,7 +9,7 @@ from typing import Final
 from hsm_pool.cloud.documents import Document
 from hsm_pool.cloud.resource_manager.provider import Access, ArmCall, ResourceType
 from hsm_pool.cloud.resource_manager.providers import hsm_documents, vaults
-from hsm_pool.common.private_link import APPROVAL, CONNECTIONS
+from hsm_pool.common.azure.private_link import APPROVAL, CONNECTIONS
 
 _LINKS: Final = "privateLinkResources"
 _CONNECTIONS: Final = (f"vaults/{CONNECTIONS}", f"managedHSMs/{CONNECTIONS}")

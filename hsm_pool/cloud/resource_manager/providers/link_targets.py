@@ -13,10 +13,10 @@ from hsm_pool.cloud.messages import ApiError, Response
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
 from hsm_pool.cloud.resource_manager.provider import ArmCall
 from hsm_pool.cloud.resource_manager.providers.managed_hsms import ManagedHsms
-from hsm_pool.common import compat_rules, private_link
+from hsm_pool.common.azure import compat_rules, private_link
+from hsm_pool.common.azure.private_link import APPROVAL, Connection
+from hsm_pool.common.azure.resource_ids import ResourceId
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.common.private_link import APPROVAL, Connection
-from hsm_pool.common.resource_ids import ResourceId
 from hsm_pool.errors import LimitExceeded
 
 

@@ -15,7 +15,6 @@ from dataclasses import replace
 from typing import Final
 
 from hsm_pool import limits
-from hsm_pool.cloud import balancer
 from hsm_pool.cloud.documents import Document
 from hsm_pool.cloud.messages import ApiError, Response
 from hsm_pool.cloud.resource_manager.fields import location_name
@@ -30,15 +29,17 @@ from hsm_pool.cloud.resource_manager.provider import (
 from hsm_pool.cloud.resource_manager.providers import hsm_documents as documents
 from hsm_pool.cloud.resource_manager.providers import hsm_firewalls, hsm_regions
 from hsm_pool.cloud.resource_manager.state import NETWORK_FIELDS, ManagedHsm, Resources, Store, firewall_of
-from hsm_pool.cloud.routes import HsmRoute, Routes
-from hsm_pool.cloud.settings import HSM_NAME_RULE, is_hsm_name
-from hsm_pool.cloud.supervisor_wait import await_supervisor
-from hsm_pool.common import compat_rules, private_link, system_data, timestamps
-from hsm_pool.common.firewall import Firewall, allowed_networks
+from hsm_pool.cloud.resource_manager.supervisor_wait import await_supervisor
+from hsm_pool.cloud.routing import balancer
+from hsm_pool.cloud.routing.routes import HsmRoute, Routes
+from hsm_pool.common import timestamps
+from hsm_pool.common.azure import compat_rules, private_link, system_data
+from hsm_pool.common.azure.firewall import Firewall, allowed_networks
+from hsm_pool.common.azure.private_link import Connection
+from hsm_pool.common.azure.request_schema import Schema
+from hsm_pool.common.azure.resource_ids import ResourceId
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.common.private_link import Connection
-from hsm_pool.common.request_schema import Schema
-from hsm_pool.common.resource_ids import ResourceId
+from hsm_pool.data_directory.cloud_settings import HSM_NAME_RULE, is_hsm_name
 
 _LOCATIONS: Final = "Microsoft.KeyVault/locations"
 _DELETED: Final = f"{_LOCATIONS}/deletedManagedHSMs"

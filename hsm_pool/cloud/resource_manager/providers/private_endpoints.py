@@ -25,10 +25,10 @@ from hsm_pool.cloud.resource_manager.providers import hsm_documents, vaults
 from hsm_pool.cloud.resource_manager.providers.link_targets import HsmTarget, LinkTarget, VaultTarget
 from hsm_pool.cloud.resource_manager.providers.managed_hsms import ManagedHsms
 from hsm_pool.cloud.resource_manager.stored import StoredResources
-from hsm_pool.common import compat_rules, placeholder_text, private_link
+from hsm_pool.common.azure import compat_rules, placeholder_text, private_link
+from hsm_pool.common.azure.private_link import CONNECTIONS, STATE, Connection
+from hsm_pool.common.azure.resource_ids import ResourceId
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.common.private_link import CONNECTIONS, STATE, Connection
-from hsm_pool.common.resource_ids import ResourceId
 
 TYPE: Final = private_link.ENDPOINT_TYPE
 INTERFACE_TYPE: Final = "Microsoft.Network/networkInterfaces"

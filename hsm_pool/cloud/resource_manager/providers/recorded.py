@@ -36,10 +36,10 @@ from hsm_pool.cloud.resource_manager.providers.cluster_identities import (
 from hsm_pool.cloud.resource_manager.providers.identity_blocks import IdentityBlocks
 from hsm_pool.cloud.resource_manager.providers.subscription import register_action
 from hsm_pool.cloud.resource_manager.stored import StoredResources, returned_fields
-from hsm_pool.common import development_authority
-from hsm_pool.common.arm_json import field_at, spelling
+from hsm_pool.common.azure import development_authority
+from hsm_pool.common.azure.arm_json import field_at, spelling
+from hsm_pool.common.azure.resource_ids import SUBSCRIPTION_KEY, SUBSCRIPTION_TYPE, ResourceId
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.common.resource_ids import SUBSCRIPTION_KEY, SUBSCRIPTION_TYPE, ResourceId
 
 _NAMESPACE: Final = re.compile(r"[A-Za-z0-9]{1,64}(\.[A-Za-z0-9]{1,64}){1,3}")
 _SIMULATED_NAMESPACES: Final = (

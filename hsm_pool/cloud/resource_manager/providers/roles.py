@@ -13,8 +13,8 @@ from hsm_pool.cloud.resource_manager import recorded_types
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
 from hsm_pool.cloud.resource_manager.provider import Access, ArmCall, ResourceType, not_found
 from hsm_pool.cloud.resource_manager.providers import vaults
-from hsm_pool.common import resource_filters
-from hsm_pool.common.arm_json import field_at
+from hsm_pool.common.azure import resource_filters
+from hsm_pool.common.azure.arm_json import field_at
 
 _NAMESPACE: Final = "Microsoft.Authorization"
 _ANY_SUBSCRIPTION: Final = "/subscriptions/00000000-0000-0000-0000-000000000000"

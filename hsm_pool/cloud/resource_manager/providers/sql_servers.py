@@ -18,9 +18,9 @@ from hsm_pool.cloud.resource_manager.encrypted import PRIVATE, EncryptedResource
 from hsm_pool.cloud.resource_manager.key_client import Cause, KeyState, KeyUrl
 from hsm_pool.cloud.resource_manager.provider import ArmCall, ResourceType, not_found
 from hsm_pool.cloud.resource_manager.root_keys import MINUTE_MS, KeyChoice, RootKey, Service
-from hsm_pool.common.arm_json import folded
+from hsm_pool.common.azure.arm_json import folded
+from hsm_pool.common.azure.resource_ids import ResourceId
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.common.resource_ids import ResourceId
 
 TYPE: Final = "Microsoft.Sql/servers"
 _KEYS, _PROTECTOR = f"{TYPE}/keys", f"{TYPE}/encryptionProtector"

@@ -19,10 +19,11 @@ from hsm_pool.cloud.resource_manager.encrypted import PRIVATE, EncryptedResource
 from hsm_pool.cloud.resource_manager.key_client import Cause, KeyUrl
 from hsm_pool.cloud.resource_manager.provider import Access, ArmCall, ResourceType, not_found
 from hsm_pool.cloud.resource_manager.root_keys import MINUTE_MS, KeyChoice, RootKey, Service
-from hsm_pool.common import compat_rules, timestamps
-from hsm_pool.common.arm_json import folded
+from hsm_pool.common import timestamps
+from hsm_pool.common.azure import compat_rules
+from hsm_pool.common.azure.arm_json import folded
+from hsm_pool.common.azure.resource_ids import ResourceId
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.common.resource_ids import ResourceId
 
 TYPE: Final = "Microsoft.Storage/storageAccounts"
 _NAME: Final = re.compile(r"[a-z0-9]{3,24}")

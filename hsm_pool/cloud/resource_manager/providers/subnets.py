@@ -12,8 +12,8 @@ from typing import Final
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import Response
 from hsm_pool.cloud.resource_manager.provider import ArmCall, ResourceType, not_found
+from hsm_pool.common.azure.resource_ids import ResourceId
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.common.resource_ids import ResourceId
 
 NETWORK_TYPE: Final = "Microsoft.Network/virtualNetworks"
 TYPE: Final = f"{NETWORK_TYPE}/subnets"

@@ -11,8 +11,8 @@ from hsm_pool.cloud.resource_manager import recorded_types
 from hsm_pool.cloud.resource_manager.fields import DEFAULT_LOCATION, location_name
 from hsm_pool.cloud.resource_manager.first_pool import API_VERSION
 from hsm_pool.cloud.resource_manager.provider import Access, ArmCall, ResourceType
-from hsm_pool.common import azure_subscription
-from hsm_pool.common.resource_ids import SUBSCRIPTION_TYPE
+from hsm_pool.common.azure import azure_subscription
+from hsm_pool.common.azure.resource_ids import SUBSCRIPTION_TYPE
 
 REGIONS: Final = (
     "Australia Central,Australia East,Australia Southeast,Austria East,Belgium Central,Brazil South,"

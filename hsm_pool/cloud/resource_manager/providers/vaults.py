@@ -10,8 +10,8 @@ from hsm_pool.cloud.documents import Document
 from hsm_pool.cloud.messages import ApiError, Response
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
 from hsm_pool.cloud.resource_manager.provider import Access, ArmCall, ResourceType
-from hsm_pool.common import arm_json
-from hsm_pool.common.azure_subscription import ID_ONLY_PARAMETER
+from hsm_pool.common.azure import arm_json
+from hsm_pool.common.azure.azure_subscription import ID_ONLY_PARAMETER
 
 TYPE: Final = "Microsoft.KeyVault/vaults"
 _OTHER_TYPES: Final = (

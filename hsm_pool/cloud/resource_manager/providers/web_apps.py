@@ -16,10 +16,10 @@ from hsm_pool.cloud.messages import Response
 from hsm_pool.cloud.resource_manager import app_rules, recorded_types
 from hsm_pool.cloud.resource_manager.provider import Access, ArmCall, ResourceType, not_found
 from hsm_pool.cloud.resource_manager.stored import returned_fields
-from hsm_pool.common import placeholder_text
-from hsm_pool.common.arm_json import field_at, spelling
+from hsm_pool.common.azure import placeholder_text
+from hsm_pool.common.azure.arm_json import field_at, spelling
+from hsm_pool.common.azure.resource_ids import ResourceId
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.common.resource_ids import ResourceId
 from hsm_pool.errors import InvalidField
 
 SITE_TYPES: Final = ("microsoft.web/sites", "microsoft.web/sites/slots")

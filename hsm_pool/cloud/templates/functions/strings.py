@@ -7,7 +7,7 @@ from typing import Any
 from hsm_pool.cloud.templates.budget import Budget
 from hsm_pool.cloud.templates.functions import text
 from hsm_pool.cloud.templates.signatures import ArgumentError, Function, check_items
-from hsm_pool.common import wildcards
+from hsm_pool.common.azure import wildcards
 
 _PADDED_LENGTH_MAX = 16
 _WHITE_SPACE = "\t\n\v\f\r \x85\xa0\u1680\u2028\u2029\u202f\u205f\u3000" + "".join(

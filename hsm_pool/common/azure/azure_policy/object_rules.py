@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 
 from hsm_pool.common import timestamps
-from hsm_pool.common.azure_policy.model import (
+from hsm_pool.common.azure.azure_policy.model import (
     AUDIT_EFFECT,
     EFFECT,
     Definition,

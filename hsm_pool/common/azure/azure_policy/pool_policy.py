@@ -16,10 +16,10 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from hsm_pool import limits
-from hsm_pool.common.azure_policy.model import AssignedRule, Effect, Target
-from hsm_pool.common.azure_policy.object_rules import OBJECT_DEFINITIONS
-from hsm_pool.common.azure_policy.resource_rules import RESOURCE_DEFINITIONS
-from hsm_pool.common.resource_ids import SUBSCRIPTION_KEY, contains
+from hsm_pool.common.azure.azure_policy.model import AssignedRule, Effect, Target
+from hsm_pool.common.azure.azure_policy.object_rules import OBJECT_DEFINITIONS
+from hsm_pool.common.azure.azure_policy.resource_rules import RESOURCE_DEFINITIONS
+from hsm_pool.common.azure.resource_ids import SUBSCRIPTION_KEY, contains
 from security_domain.encoding import field_mismatch
 
 _DEFINITIONS: Final = {**OBJECT_DEFINITIONS, **RESOURCE_DEFINITIONS}

@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from ipaddress import IPv4Address, IPv4Network
 from typing import Any
 
-from hsm_pool.common.arm_json import field_at
-from hsm_pool.common.azure_policy.model import (
+from hsm_pool.common.azure.arm_json import field_at
+from hsm_pool.common.azure.azure_policy.model import (
     AUDIT_EFFECT,
     EFFECT,
     Definition,

@@ -14,7 +14,7 @@ from typing import Any
 import grpc
 
 from hsm_pool import limits
-from hsm_pool.common.threads import NO_THREAD, WorkerPool
+from hsm_pool.common.process.threads import NO_THREAD, WorkerPool
 from hsm_pool.errors import Overloaded
 from hsm_pool.partition.api.grpc.errors import final_status
 

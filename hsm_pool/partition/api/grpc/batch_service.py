@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any
 
 from hsm_pool import limits
-from hsm_pool.common.threads import WorkerPool
+from hsm_pool.common.process.threads import WorkerPool
 from hsm_pool.errors import InvalidField, PayloadTooLarge
 from hsm_pool.partition.api.grpc.errors import error_status
 from hsm_pool.partition.api.grpc.injected_faults import check_delivery, resource_of

@@ -11,7 +11,7 @@ from google.protobuf.message import Message
 
 from hsm_pool import limits
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.common.request_bounds import load_json
+from hsm_pool.common.network.request_bounds import load_json
 from hsm_pool.errors import CertificateNotFound, InvalidField
 from hsm_pool.partition.api.grpc import convert
 from hsm_pool.partition.api.grpc.contract_errors import contract_errors

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from hsm_pool.common.compat_rules import RULES
+from hsm_pool.common.azure.compat_rules import RULES
 from hsm_pool.partition.api.grpc import convert
 from hsm_pool.partition.services.compat.compatibility import Compatibility
 from hsm_pool.partition.services.compat.findings import Finding

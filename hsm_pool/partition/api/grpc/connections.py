@@ -17,7 +17,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from hsm_pool.common.connections import LimitWarning
+from hsm_pool.common.network.connections import LimitWarning
 
 _FREE_SLOTS_MAX: Final = 512
 _SWEEP_SECONDS: Final = 2.0

@@ -13,8 +13,8 @@ from typing import Any, Final, TypeVar
 from google.protobuf.descriptor import Descriptor
 from google.protobuf.message import Message
 
-from hsm_pool.common.key_kinds import EnumMessage
-from hsm_pool.common.rpc_errors import rebuild
+from hsm_pool.common.keys.key_kinds import EnumMessage
+from hsm_pool.common.network.rpc_errors import rebuild
 from hsm_pool.errors import MHSMError
 
 S = TypeVar("S", bound=type)

@@ -12,7 +12,7 @@ from google.protobuf.message import Message
 from google.protobuf.timestamp_pb2 import Timestamp
 
 from hsm_pool import limits
-from hsm_pool.common.key_kinds import contract_name
+from hsm_pool.common.keys.key_kinds import contract_name
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.core.commands import (

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 import grpc
 
 from hsm_pool import limits
-from hsm_pool.common.threads import WorkerPool
+from hsm_pool.common.process.threads import WorkerPool
 from hsm_pool.errors import Overloaded, PartitionStarting
 from hsm_pool.partition.api.grpc.call_watch import CallWatch
 from hsm_pool.partition.api.grpc.quotas import Quotas

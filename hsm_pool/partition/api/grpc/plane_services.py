@@ -10,8 +10,8 @@ import grpc
 from grpc_health.v1 import health_pb2
 
 from hsm_pool import limits
-from hsm_pool.common import compat_rules
-from hsm_pool.common.disk_reports import DiskReport, DiskVersion
+from hsm_pool.common.azure import compat_rules
+from hsm_pool.common.health.disk_reports import DiskReport, DiskVersion
 from hsm_pool.common.settings import PartitionSettings
 from hsm_pool.errors import MHSMError, NotFresh, PartitionStarting, PermissionDenied, Unauthenticated
 from hsm_pool.partition.api.grpc.errors import final_status

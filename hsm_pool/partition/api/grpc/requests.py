@@ -17,7 +17,7 @@ from google.protobuf.descriptor import Descriptor
 from google.protobuf.message import Message
 
 from hsm_pool import limits
-from hsm_pool.common import request_bounds
+from hsm_pool.common.network import request_bounds
 from hsm_pool.errors import InvalidField, Overloaded, PayloadTooLarge, RequestLost
 from hsm_pool.partition.api.grpc.call_watch import CallWatch
 from hsm_pool.partition.api.grpc.descriptors import is_repeated

@@ -6,7 +6,7 @@ from typing import TypeVar
 
 from google.protobuf.message import Message
 
-from hsm_pool.common.secret_properties import PROPERTIES, SecretProperties, property_values
+from hsm_pool.common.azure.secret_properties import PROPERTIES, SecretProperties, property_values
 from hsm_pool.partition.api.grpc import convert
 from hsm_pool.partition.api.grpc.contract_errors import contract_errors
 from hsm_pool.partition.core.commands import (

@@ -19,9 +19,9 @@ from google.protobuf.descriptor import ServiceDescriptor
 from grpc_health.v1 import health_pb2_grpc
 
 from hsm_pool import limits
-from hsm_pool.common import keepalive, metrics_address
+from hsm_pool.common.network import keepalive, metrics_address
+from hsm_pool.common.process.threads import WorkerPool
 from hsm_pool.common.settings import Identity, PartitionSettings, listened_on
-from hsm_pool.common.threads import WorkerPool
 from hsm_pool.partition.api.connection_budget import connection_budget
 from hsm_pool.partition.api.grpc import reflection
 from hsm_pool.partition.api.grpc.audit_service import AuditService

@@ -22,8 +22,8 @@ import httptools
 import orjson
 
 from hsm_pool import limits
-from hsm_pool.common.azure_subscription import RESET_HEADER
-from hsm_pool.common.http_requests import split_target
+from hsm_pool.common.azure.azure_subscription import RESET_HEADER
+from hsm_pool.common.network.http_requests import split_target
 from hsm_pool.partition.api.http.messages import RESET_CONNECTION, HttpRequest, HttpResponse, error_body
 from hsm_pool.partition.deadline import boot_time
 

@@ -16,10 +16,10 @@ import structlog
 import uvloop
 
 from hsm_pool import limits
-from hsm_pool.common import azure_hosts
-from hsm_pool.common.connections import LimitWarning
+from hsm_pool.common.azure import azure_hosts
+from hsm_pool.common.network.connections import LimitWarning
+from hsm_pool.common.process.threads import NO_THREAD, WorkerPool
 from hsm_pool.common.settings import Identity
-from hsm_pool.common.threads import NO_THREAD, WorkerPool
 from hsm_pool.errors import Overloaded
 from hsm_pool.partition.api.connection_budget import connection_budget
 from hsm_pool.partition.api.http.connection import Connection

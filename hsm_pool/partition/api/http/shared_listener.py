@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import Final
 
 from hsm_pool import limits
-from hsm_pool.common.connections import LimitWarning
+from hsm_pool.common.network.connections import LimitWarning
 from hsm_pool.partition.api.connection_budget import connection_budget
 
 _ACCEPT_BATCH_MAX: Final = 16

@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Final, Protocol, cast
 
-from hsm_pool.common.connections import LimitWarning
+from hsm_pool.common.network.connections import LimitWarning
 from hsm_pool.errors import Unauthenticated
 from hsm_pool.partition.api.payment.dispatcher import Host, Response
 from hsm_pool.partition.deadline import boot_time

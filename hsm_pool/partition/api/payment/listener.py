@@ -14,8 +14,8 @@ from typing import Any, Final
 import structlog
 import uvloop
 
+from hsm_pool.common.process.threads import WorkerPool
 from hsm_pool.common.settings import PLAIN_PAYMENT_HOST, Identity, PartitionSettings, PaymentSettings
-from hsm_pool.common.threads import WorkerPool
 from hsm_pool.partition.api.grpc.listening import listening
 from hsm_pool.partition.api.http.shared_listener import SharedListener, bind
 from hsm_pool.partition.api.payment.connection import Connection

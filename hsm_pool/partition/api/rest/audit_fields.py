@@ -6,7 +6,7 @@ import re
 from functools import lru_cache
 from typing import Final
 
-from hsm_pool.common import run_tags
+from hsm_pool.common.audit import run_tags
 from hsm_pool.partition.api.rest.call import API_VERSION
 from hsm_pool.partition.audit.record import HttpFields
 

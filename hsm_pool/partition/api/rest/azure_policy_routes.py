@@ -1,8 +1,8 @@
-"""The HTTP route that ``hsm_pool.common.azure_policy.pool_policy`` describes."""
+"""The HTTP route that ``hsm_pool.common.azure.azure_policy.pool_policy`` describes."""
 
 from __future__ import annotations
 
-from hsm_pool.common.azure_policy import pool_policy
+from hsm_pool.common.azure.azure_policy import pool_policy
 from hsm_pool.partition.api.rest.call import Response, RestCall, Route
 from hsm_pool.partition.services.admin.azure_policy import AzurePolicy
 

@@ -9,8 +9,8 @@ from typing import Any, Final
 from urllib.parse import parse_qs
 
 from hsm_pool import limits
-from hsm_pool.common import compat_rules
-from hsm_pool.common.backup_job import KEY_NOT_RESTORED, BackupJob
+from hsm_pool.common.azure import compat_rules
+from hsm_pool.common.azure.backup_job import KEY_NOT_RESTORED, BackupJob
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.errors import InvalidField, RestoreState
 from hsm_pool.partition.api.rest.call import POLL_SOON, Response, RestCall, Route

@@ -13,9 +13,9 @@ from urllib.parse import quote
 import orjson
 
 from hsm_pool import limits
-from hsm_pool.common import request_schema
+from hsm_pool.common.azure import request_schema
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.common.request_bounds import load_json
+from hsm_pool.common.network.request_bounds import load_json
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.api.http.messages import HttpRequest
 from hsm_pool.partition.api.rest import spelling

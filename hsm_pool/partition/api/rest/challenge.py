@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from hsm_pool.common import azure_hosts
+from hsm_pool.common.azure import azure_hosts
 from hsm_pool.partition.api.rest.vault_hosts import vault_of
 from hsm_pool.partition.tokens import audiences
 

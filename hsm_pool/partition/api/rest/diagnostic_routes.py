@@ -1,8 +1,8 @@
-"""The HTTP route that ``hsm_pool.common.diagnostic_feed`` describes."""
+"""The HTTP route that ``hsm_pool.common.azure.diagnostic_feed`` describes."""
 
 from __future__ import annotations
 
-from hsm_pool.common import diagnostic_feed
+from hsm_pool.common.azure import diagnostic_feed
 from hsm_pool.partition.api.rest.call import Response, RestCall, Route
 from hsm_pool.partition.services.vaults.diagnostics import DiagnosticFeed
 

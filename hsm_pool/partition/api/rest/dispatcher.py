@@ -16,7 +16,7 @@ from typing import Any, Final
 
 import orjson
 
-from hsm_pool.common.router import NoSuchMethod, NoSuchPath, Router
+from hsm_pool.common.network.router import NoSuchMethod, NoSuchPath, Router
 from hsm_pool.errors import AuditUnavailable, MHSMError, Overloaded, Unauthenticated
 from hsm_pool.partition.api.http.messages import RESET_CONNECTION, HttpRequest, HttpResponse, error_body
 from hsm_pool.partition.api.rest import errors, management_actions, vault_errors

@@ -1,4 +1,4 @@
-"""HTTP routes of the event feed. ``hsm_pool.common.event_feed`` describes them."""
+"""HTTP routes of the event feed. ``hsm_pool.common.azure.event_feed`` describes them."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from hsm_pool.common import event_feed
+from hsm_pool.common.azure import event_feed
 from hsm_pool.partition.api.rest.call import Response, RestCall, Route
 from hsm_pool.partition.core.model import Event, EventType
 from hsm_pool.partition.core.objects.ids import ObjectId

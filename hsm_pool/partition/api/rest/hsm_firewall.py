@@ -9,8 +9,9 @@ import json
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.common import azure_hosts, isolated_addresses, spare_files
-from hsm_pool.common.firewall import Firewall
+from hsm_pool.common.azure import azure_hosts, isolated_addresses
+from hsm_pool.common.azure.firewall import Firewall
+from hsm_pool.common.files import spare_files
 from hsm_pool.errors import PermissionDenied
 from hsm_pool.partition.api.http.messages import HttpRequest
 from hsm_pool.partition.api.rest.call import OWN_ROUTES

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from hsm_pool.common.azure_subscription import ID_ONLY_PARAMETER, RESET_HEADER
-from hsm_pool.common.resource_ids import ResourceId
+from hsm_pool.common.azure.azure_subscription import ID_ONLY_PARAMETER, RESET_HEADER
+from hsm_pool.common.azure.resource_ids import ResourceId
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.api.http.messages import HttpRequest
 from hsm_pool.partition.core.access import resource_scopes

@@ -9,8 +9,8 @@ from __future__ import annotations
 from typing import Final
 
 from hsm_pool import limits
-from hsm_pool.common.request_schema import Field, Fields
-from hsm_pool.common.secret_properties import PROPERTIES
+from hsm_pool.common.azure.request_schema import Field, Fields
+from hsm_pool.common.azure.secret_properties import PROPERTIES
 from hsm_pool.partition.core.certificates.certificate_policy_fields import POLICY
 
 _ENABLED: Final = {"enabled": Field(bool, "Whether it can be used")}

@@ -9,7 +9,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, ClassVar
 
-from hsm_pool.common import compat_rules
+from hsm_pool.common.azure import compat_rules
 from hsm_pool.errors import KeyNotFound
 from hsm_pool.partition.api.rest.call import Response, RestCall, Route
 from hsm_pool.partition.core.commands import DeletedObjectReply, Reply, VersionReply

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import asdict
 
-from hsm_pool.common.azure_policy.model import FACTS_PATH
+from hsm_pool.common.azure.azure_policy.model import FACTS_PATH
 from hsm_pool.partition.api.rest.call import Response, RestCall, Route
 from hsm_pool.partition.core.objects.ids import ObjectKind
 from hsm_pool.partition.services.objects.objects import Objects

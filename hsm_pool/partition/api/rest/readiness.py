@@ -7,7 +7,7 @@ from typing import Final
 
 import orjson
 
-from hsm_pool.common import administrator_role, firewall
+from hsm_pool.common.azure import administrator_role, firewall
 from hsm_pool.errors import Overloaded
 from hsm_pool.partition.api.http.http_server import Application
 from hsm_pool.partition.api.http.messages import HttpRequest, HttpResponse, error_body

@@ -10,8 +10,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
+from hsm_pool.common.azure.request_schema import Schema
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.common.request_schema import Schema
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.api.rest import key_documents, restrictions, secret_documents, spelling
 from hsm_pool.partition.api.rest.call import RestCall

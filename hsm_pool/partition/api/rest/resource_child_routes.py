@@ -11,8 +11,8 @@ from dataclasses import replace
 from typing import Any, Final
 
 from hsm_pool import limits
-from hsm_pool.common import azure_hosts
-from hsm_pool.common.resource_ids import ResourceId
+from hsm_pool.common.azure import azure_hosts
+from hsm_pool.common.azure.resource_ids import ResourceId
 from hsm_pool.errors import KeyExists, PermissionDenied, VaultNotFound
 from hsm_pool.partition.api.rest import key_documents, resource_documents, resource_lists, secret_documents
 from hsm_pool.partition.api.rest import resource_child_documents as documents

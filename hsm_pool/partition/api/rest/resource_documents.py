@@ -10,7 +10,7 @@ import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from hsm_pool.common import arm_json, firewall, private_link, system_data
+from hsm_pool.common.azure import arm_json, firewall, private_link, system_data
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.api.rest import management_actions

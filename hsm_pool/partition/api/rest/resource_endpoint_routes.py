@@ -12,10 +12,10 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from hsm_pool.common import private_link
-from hsm_pool.common.private_link import Connection
-from hsm_pool.common.request_schema import Schema
-from hsm_pool.common.resource_ids import ResourceId
+from hsm_pool.common.azure import private_link
+from hsm_pool.common.azure.private_link import Connection
+from hsm_pool.common.azure.request_schema import Schema
+from hsm_pool.common.azure.resource_ids import ResourceId
 from hsm_pool.errors import VaultNotFound
 from hsm_pool.partition.api.rest.call import Response, RestCall, Route
 from hsm_pool.partition.api.rest.resource_documents import GROUP, VAULT

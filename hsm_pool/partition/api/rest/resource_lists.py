@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 from urllib.parse import quote
 
-from hsm_pool.common import resource_filters
+from hsm_pool.common.azure import resource_filters
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.api.rest.call import Response, RestCall
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from hsm_pool import limits
+from hsm_pool.common.azure.resource_ids import ResourceId
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.common.resource_ids import ResourceId
 from hsm_pool.partition.api.rest.resource_documents import AUTHORIZATION
 from hsm_pool.partition.audit.record import timestamp
 from hsm_pool.partition.core.access import resource_scopes

@@ -11,8 +11,8 @@ from typing import Any, Final
 from urllib.parse import quote
 
 from hsm_pool import limits
-from hsm_pool.common import resource_filters
-from hsm_pool.common.resource_ids import ResourceId, contains
+from hsm_pool.common.azure import resource_filters
+from hsm_pool.common.azure.resource_ids import ResourceId, contains
 from hsm_pool.errors import InvalidField, RoleAssignmentNotFound, RoleDefinitionNotFound, VaultNotFound
 from hsm_pool.partition.api.rest import resource_documents as documents
 from hsm_pool.partition.api.rest import resource_role_definitions as definitions

@@ -11,11 +11,11 @@ from functools import partial
 from typing import Any, Final
 
 from hsm_pool import limits
-from hsm_pool.common import azure_subscription, compat_rules, firewall
-from hsm_pool.common.azure_policy.model import ResourceFacts, Target
-from hsm_pool.common.azure_policy.resource_rules import CONNECTIONS
+from hsm_pool.common.azure import azure_subscription, compat_rules, firewall
+from hsm_pool.common.azure.azure_policy.model import ResourceFacts, Target
+from hsm_pool.common.azure.azure_policy.resource_rules import CONNECTIONS
+from hsm_pool.common.azure.resource_ids import ResourceId
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.common.resource_ids import ResourceId
 from hsm_pool.errors import InvalidField, VaultExists, VaultNotFound
 from hsm_pool.partition.api.rest import resource_documents as documents
 from hsm_pool.partition.api.rest import resource_lists, restrictions, vault_restrictions

@@ -1,11 +1,11 @@
-"""Request schemas of the REST routes; see :mod:`hsm_pool.common.request_schema`."""
+"""Request schemas of the REST routes; see :mod:`hsm_pool.common.azure.request_schema`."""
 
 from __future__ import annotations
 
 from typing import Final
 
 from hsm_pool import limits
-from hsm_pool.common.request_schema import Fields, Schema, Unsupported, schema_of
+from hsm_pool.common.azure.request_schema import Fields, Schema, Unsupported, schema_of
 from hsm_pool.partition.api.rest import object_fields
 from hsm_pool.partition.core.certificates import certificate_policy_fields
 

@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final
 
-from hsm_pool.common import compat_rules
+from hsm_pool.common.azure import compat_rules
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.errors import InvalidField, RoleAssignmentExists, RoleAssignmentNotFound, RoleDefinitionNotFound
 from hsm_pool.partition.api.rest import resource_documents, restrictions

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from hsm_pool.common.azure.secret_properties import PROPERTIES, SecretProperties
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.common.secret_properties import PROPERTIES, SecretProperties
 from hsm_pool.partition.api.rest.call import RestCall
 from hsm_pool.partition.api.rest.object_documents import parse_attributes, tags_field
 from hsm_pool.partition.core.commands import (

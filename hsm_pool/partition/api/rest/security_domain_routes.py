@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
-from hsm_pool.common import azure_hosts
+from hsm_pool.common.azure import azure_hosts
 from hsm_pool.errors import CeremonyState, InvalidField
 from hsm_pool.partition.api.rest import restrictions
 from hsm_pool.partition.api.rest.call import POLL_SOON, Response, RestCall, Route

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from hsm_pool.common import cloud_identity, firewall
-from hsm_pool.common.issuer_server import machine_hosts
+from hsm_pool.common.azure import cloud_identity, firewall
+from hsm_pool.common.network.issuer_server import machine_hosts
 from hsm_pool.common.settings import (
     ISSUER_TENANT,
     PartitionSettings,

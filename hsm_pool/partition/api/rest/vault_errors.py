@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from hsm_pool.common.audited_operations import TRAITS
-from hsm_pool.common.key_kinds import KeyOperation
+from hsm_pool.common.audit.audited_operations import TRAITS
+from hsm_pool.common.keys.key_kinds import KeyOperation
 from hsm_pool.errors import (
     CertificateInProgress,
     CertificateNotFound,

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from hsm_pool import limits
-from hsm_pool.common import firewall
+from hsm_pool.common.azure import firewall
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.partition.api.rest import resource_documents as documents
 from hsm_pool.partition.core.access import vault_networks

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from hsm_pool.common import action_patterns
-from hsm_pool.common.resource_ids import ResourceId, contains
+from hsm_pool.common.azure import action_patterns
+from hsm_pool.common.azure.resource_ids import ResourceId, contains
 from hsm_pool.errors import KeyChanged, PermissionDenied, VaultNotFound
 from hsm_pool.partition.core.access import azure_roles, resource_scopes, role_delay
 from hsm_pool.partition.core.access.vault_access import VAULT_ROLES, VaultAction

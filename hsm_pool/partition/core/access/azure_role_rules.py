@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from hsm_pool import limits
-from hsm_pool.common.resource_ids import GROUP_TYPE, ResourceId
+from hsm_pool.common.azure.resource_ids import GROUP_TYPE, ResourceId
 from hsm_pool.errors import InvalidField, LimitExceeded
 from hsm_pool.partition.core.access import azure_roles, conditions, resource_scopes
 from hsm_pool.partition.core.model import AzurePermissions, RoleAssignment, RoleDefinitionRecord

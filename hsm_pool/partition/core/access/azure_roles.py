@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from functools import lru_cache
 from typing import Final
 
-from hsm_pool.common import action_patterns
+from hsm_pool.common.azure import action_patterns
 from hsm_pool.partition.core.access.vault_access import VAULT_ROLES, VaultAction, VaultRole
 from hsm_pool.partition.core.model import AzurePermissions, RoleDefinitionRecord, role_definition_name
 from hsm_pool.partition.core.state import View

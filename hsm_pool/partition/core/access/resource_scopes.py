@@ -12,7 +12,7 @@ from functools import lru_cache
 from typing import Final
 
 from hsm_pool import limits
-from hsm_pool.common.resource_ids import SUBSCRIPTION_KEY, ResourceId, contains
+from hsm_pool.common.azure.resource_ids import SUBSCRIPTION_KEY, ResourceId, contains
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.core.model import AzurePermissions, VaultRecord, vault_name
 from hsm_pool.partition.core.state import View

@@ -22,7 +22,7 @@ from dataclasses import replace
 from typing import Final
 
 from hsm_pool import limits
-from hsm_pool.common.resource_ids import contains
+from hsm_pool.common.azure.resource_ids import contains
 from hsm_pool.errors import (
     InvalidField,
     LimitExceeded,

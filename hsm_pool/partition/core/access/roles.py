@@ -15,7 +15,7 @@ from enum import Enum
 from typing import Final, TypeVar
 
 from hsm_pool import limits
-from hsm_pool.common.resource_ids import contains
+from hsm_pool.common.azure.resource_ids import contains
 from hsm_pool.errors import InvalidField, PartitionStarting, PermissionDenied, VaultNotFound
 from hsm_pool.partition.core.access import (
     azure_rbac,

@@ -5,9 +5,9 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 
-from hsm_pool.common import firewall, private_link
-from hsm_pool.common.firewall import Firewall
-from hsm_pool.common.private_link import Connection
+from hsm_pool.common.azure import firewall, private_link
+from hsm_pool.common.azure.firewall import Firewall
+from hsm_pool.common.azure.private_link import Connection
 from hsm_pool.partition.core.model import VaultRecord
 
 

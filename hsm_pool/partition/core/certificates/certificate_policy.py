@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from hsm_pool import limits
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.common.key_kinds import Curve, KeyOperation, KeyType
+from hsm_pool.common.keys.key_kinds import Curve, KeyOperation, KeyType
 from hsm_pool.partition.core.certificates import distinguished_names
 from hsm_pool.partition.core.certificates.distinguished_names import Attribute
 

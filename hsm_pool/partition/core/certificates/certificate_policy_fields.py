@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from hsm_pool.common.request_schema import Field, Fields
+from hsm_pool.common.azure.request_schema import Field, Fields
 
 _ATTRIBUTES: Final = {
     "enabled": Field(bool),

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from hsm_pool.common import timestamps
-from hsm_pool.common.key_kinds import contract_name, enum_message
+from hsm_pool.common.keys.key_kinds import contract_name, enum_message
 from hsm_pool.errors import KeyNotUsable, OperationNotPermitted
 from hsm_pool.partition.core.model import KeyOperation, ObjectVersion
 

@@ -13,8 +13,8 @@ from functools import lru_cache
 from typing import Final
 
 from hsm_pool import limits
-from hsm_pool.common.azure_policy.model import AssignedRule, ObjectFacts, Target, Violation, evaluate
-from hsm_pool.common.azure_policy.pool_policy import PoolPolicy
+from hsm_pool.common.azure.azure_policy.model import AssignedRule, ObjectFacts, Target, Violation, evaluate
+from hsm_pool.common.azure.azure_policy.pool_policy import PoolPolicy
 from hsm_pool.errors import DisallowedByPolicy
 from hsm_pool.partition.core.access import resource_scopes
 from hsm_pool.partition.core.certificates import certificate_policy

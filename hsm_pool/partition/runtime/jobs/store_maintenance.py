@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import structlog
 
-from hsm_pool.common import etcd_versions
+from hsm_pool.common.health import etcd_versions
 from hsm_pool.common.settings import StoreSettings
 from hsm_pool.partition.core.cluster.store_space import StoreRoom
 from hsm_pool.partition.deadline import boot_time

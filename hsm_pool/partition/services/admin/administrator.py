@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 
-from hsm_pool.common.administrator_role import PRINCIPAL, RoleState
+from hsm_pool.common.azure.administrator_role import PRINCIPAL, RoleState
 from hsm_pool.errors import Cause, MHSMError, PermissionDenied, RestoreState
 from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.access.roles import DataAction

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from hsm_pool.common import cloud_identity
-from hsm_pool.common.azure_policy import pool_policy
+from hsm_pool.common.azure import cloud_identity
+from hsm_pool.common.azure.azure_policy import pool_policy
 from hsm_pool.errors import InvalidField, PermissionDenied
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.services.pipeline.call import Call

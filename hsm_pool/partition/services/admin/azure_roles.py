@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Final, TypeVar
 
 from hsm_pool import limits
-from hsm_pool.common.resource_ids import ResourceId, contains
+from hsm_pool.common.azure.resource_ids import ResourceId, contains
 from hsm_pool.errors import InvalidField, RoleDefinitionNotFound, VaultExists, VersionsDiffer
 from hsm_pool.partition.audit.record import RoleChange
 from hsm_pool.partition.core.access import azure_rbac, azure_roles, resource_scopes, role_management, roles

@@ -14,8 +14,8 @@ import urllib.error
 from dataclasses import asdict, dataclass, field
 from typing import Any, Final, Literal
 
-from hsm_pool.common import issuer_server
-from hsm_pool.common.backup_job import JOBS_PATH, OVERLAP_HEADER, BackupJob
+from hsm_pool.common.azure.backup_job import JOBS_PATH, OVERLAP_HEADER, BackupJob
+from hsm_pool.common.network import issuer_server
 from hsm_pool.common.settings import PartitionSettings
 from hsm_pool.errors import BackupJobNotFound, CourierMissing, CourierUnavailable, Overloaded, RestoreState
 

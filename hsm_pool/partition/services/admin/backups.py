@@ -14,7 +14,7 @@ from functools import partial
 from typing import Generic, TypeVar
 
 from hsm_pool import limits
-from hsm_pool.common import cloud_identity
+from hsm_pool.common.azure import cloud_identity
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import BackupRefused, InvalidField, RestoreState, VersionsDiffer
 from hsm_pool.partition.backup import bundle, contents

@@ -17,8 +17,8 @@ from dataclasses import dataclass
 import structlog
 
 from hsm_pool import limits
-from hsm_pool.common.disk_reports import DiskReport
-from hsm_pool.common.fault_cause import FaultCause
+from hsm_pool.common.health.disk_reports import DiskReport
+from hsm_pool.common.health.fault_cause import FaultCause
 from hsm_pool.errors import FirmwareRefused, InvalidField, Overloaded, PartitionReplaced, PartitionStarting
 from hsm_pool.partition.core.commands import (
     ActivateFirmware,

@@ -9,9 +9,9 @@ from functools import lru_cache
 from pathlib import Path
 
 from hsm_pool import limits
-from hsm_pool.common import starting
-from hsm_pool.common.fault_cause import FaultCause
-from hsm_pool.common.threads import NO_THREAD
+from hsm_pool.common.health import starting
+from hsm_pool.common.health.fault_cause import FaultCause
+from hsm_pool.common.process.threads import NO_THREAD
 from hsm_pool.errors import Cause, InvalidField, Overloaded
 from hsm_pool.partition.attestation.evidence import client_report_data
 from hsm_pool.partition.ceremony.ceremonies import Ceremonies

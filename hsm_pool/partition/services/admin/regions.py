@@ -6,7 +6,7 @@ import hashlib
 from typing import Final
 
 from hsm_pool import limits
-from hsm_pool.common.region import LINK_CLIENT
+from hsm_pool.common.azure.region import LINK_CLIENT
 from hsm_pool.errors import InvalidField, PermissionDenied, RegionState
 from hsm_pool.partition.ceremony import epochs
 from hsm_pool.partition.core.commands import RegionMessage, SetRegionLag

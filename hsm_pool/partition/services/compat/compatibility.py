@@ -14,9 +14,10 @@ from dataclasses import asdict, dataclass, replace
 from functools import partial
 
 from hsm_pool import limits
-from hsm_pool.common import cloud_identity, compat_rules, run_tags
-from hsm_pool.common.azure_policy.model import Violation
-from hsm_pool.common.compat_rules import CompatRule
+from hsm_pool.common.audit import run_tags
+from hsm_pool.common.azure import cloud_identity, compat_rules
+from hsm_pool.common.azure.azure_policy.model import Violation
+from hsm_pool.common.azure.compat_rules import CompatRule
 from hsm_pool.errors import InvalidField, MHSMError, PermissionDenied
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.core.access import roles

@@ -8,7 +8,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 
 from hsm_pool import limits
-from hsm_pool.common import compat_rules, run_tags
+from hsm_pool.common.audit import run_tags
+from hsm_pool.common.azure import compat_rules
 
 _RUNS_MAX = 32
 """For how many of the latest runs a finding has separate counts."""

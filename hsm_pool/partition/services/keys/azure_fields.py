@@ -8,7 +8,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
 from hsm_pool import limits
-from hsm_pool.common.algorithms import ALGORITHMS
+from hsm_pool.common.keys.algorithms import ALGORITHMS
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.core.model import KeyReleasePolicy, KeyType, ObjectVersion, Retention
 from hsm_pool.partition.crypto.key_transport import ENCRYPTION_ALGORITHMS

@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 from typing import Generic, Protocol, TypeVar
 
 from hsm_pool import limits
-from hsm_pool.common import algorithms
-from hsm_pool.common.algorithms import Algorithm
+from hsm_pool.common.keys import algorithms
+from hsm_pool.common.keys.algorithms import Algorithm
 from hsm_pool.errors import InvalidField, NotFresh, PayloadTooLarge
 from hsm_pool.partition.audit.record import CheckedAccess
 from hsm_pool.partition.core.access import roles

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from typing import Any, TypeVar
 
-from hsm_pool.common import algorithms, jwk
+from hsm_pool.common.keys import algorithms, jwk
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import InvalidField, NotFresh, PayloadTooLarge
 from hsm_pool.limits import IMPORT_BYTES_MAX

@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from hsm_pool import limits
-from hsm_pool.common import cloud_identity, rest_formats
+from hsm_pool.common.azure import cloud_identity, rest_formats
 from hsm_pool.errors import InvalidField, PermissionDenied
 from hsm_pool.partition.attestation.host_signer import HostSigner
 from hsm_pool.partition.core.access import roles

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TypeVar
 
-from hsm_pool.common import algorithms
+from hsm_pool.common.keys import algorithms
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.attestation import key_attestation
 from hsm_pool.partition.attestation.key_attestation import KeyAttestation

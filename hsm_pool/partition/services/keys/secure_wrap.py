@@ -10,8 +10,8 @@ import os
 from collections.abc import Callable
 from typing import Final, NamedTuple, TypeVar
 
-from hsm_pool.common import algorithms
-from hsm_pool.common.algorithms import Algorithm
+from hsm_pool.common.keys import algorithms
+from hsm_pool.common.keys.algorithms import Algorithm
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import DecryptionFailed
 from hsm_pool.partition.core.access import roles

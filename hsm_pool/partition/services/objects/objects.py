@@ -6,7 +6,7 @@ from dataclasses import replace
 from functools import partial
 from typing import TypeVar
 
-from hsm_pool.common.azure_policy.model import ObjectFacts
+from hsm_pool.common.azure.azure_policy.model import ObjectFacts
 from hsm_pool.errors import BackupRefused, InvalidField, VersionUnreadable
 from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.cluster import restore

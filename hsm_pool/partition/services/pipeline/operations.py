@@ -13,7 +13,7 @@ from enum import StrEnum
 from typing import Final
 
 from hsm_pool import limits
-from hsm_pool.common.audited_operations import TRAITS, Traits
+from hsm_pool.common.audit.audited_operations import TRAITS, Traits
 from hsm_pool.partition.core.access.host_access import HostAction
 from hsm_pool.partition.core.access.roles import ACTION_OF_OPERATION, Action, DataAction
 from hsm_pool.partition.core.access.vault_access import VaultAction

@@ -27,7 +27,8 @@ from typing import Protocol, TypeVar
 import structlog
 
 from hsm_pool import limits
-from hsm_pool.common import isolated_addresses, run_tags
+from hsm_pool.common.audit import run_tags
+from hsm_pool.common.azure import isolated_addresses
 from hsm_pool.errors import (
     AccessError,
     AuditUnavailable,

@@ -1,4 +1,4 @@
-"""Reads the audit records of one vault or of the Managed HSM. See ``hsm_pool.common.diagnostic_feed``."""
+"""Reads the audit records of one vault or of the Managed HSM. See ``common.azure.diagnostic_feed``."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from typing import Any, Final
 import orjson
 
 from hsm_pool import limits
-from hsm_pool.common import cloud_identity, diagnostic_feed
-from hsm_pool.common.audit_record import AuditRecord
+from hsm_pool.common.audit.audit_record import AuditRecord
+from hsm_pool.common.azure import cloud_identity, diagnostic_feed
 from hsm_pool.errors import InvalidField, PermissionDenied
 from hsm_pool.partition.audit import files, framing, query
 from hsm_pool.partition.audit.log import AuditLog

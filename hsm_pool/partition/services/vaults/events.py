@@ -1,4 +1,4 @@
-"""Watches vaults and reads their events. ``hsm_pool.common.event_feed`` describes the contract."""
+"""Watches vaults and reads their events. ``hsm_pool.common.azure.event_feed`` describes the contract."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from hsm_pool import limits
-from hsm_pool.common import event_feed
-from hsm_pool.common.resource_ids import ResourceId
+from hsm_pool.common.azure import event_feed
+from hsm_pool.common.azure.resource_ids import ResourceId
 from hsm_pool.errors import InvalidField, NotFresh, Overloaded, VaultNotFound, VersionsDiffer
 from hsm_pool.partition.core.access import resource_scopes, roles
 from hsm_pool.partition.core.access.azure_rbac import Management

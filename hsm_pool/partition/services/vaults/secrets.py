@@ -10,10 +10,10 @@ from dataclasses import dataclass, field, replace
 from typing import TypeVar
 
 from hsm_pool import limits
-from hsm_pool.common.compat_rules import PLACEHOLDER
-from hsm_pool.common.placeholder_text import contains_placeholder
+from hsm_pool.common.azure.compat_rules import PLACEHOLDER
+from hsm_pool.common.azure.placeholder_text import contains_placeholder
+from hsm_pool.common.azure.secret_properties import SecretProperties
 from hsm_pool.common.secret import SecretBytes
-from hsm_pool.common.secret_properties import SecretProperties
 from hsm_pool.errors import InvalidField, SecretDisabled
 from hsm_pool.partition.audit.record import CheckedAccess
 from hsm_pool.partition.core.access import roles

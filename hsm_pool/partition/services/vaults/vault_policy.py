@@ -10,8 +10,8 @@ import json
 from collections.abc import Mapping
 from typing import Any, Final
 
-from hsm_pool.common import private_link
-from hsm_pool.common.azure_policy.model import ResourceFacts, Target, Violation, evaluate
+from hsm_pool.common.azure import private_link
+from hsm_pool.common.azure.azure_policy.model import ResourceFacts, Target, Violation, evaluate
 from hsm_pool.partition.core.access import resource_scopes
 from hsm_pool.partition.core.model import VaultRecord, vault_name
 from hsm_pool.partition.core.objects import azure_policy

@@ -16,7 +16,7 @@ from ipaddress import ip_network
 from typing import Final, TypeVar
 
 from hsm_pool import limits
-from hsm_pool.common.resource_ids import ResourceId, contains
+from hsm_pool.common.azure.resource_ids import ResourceId, contains
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import InvalidField, MHSMError, PermissionDenied, VaultExists, VaultNotFound
 from hsm_pool.partition.core.access import azure_rbac, resource_scopes, roles

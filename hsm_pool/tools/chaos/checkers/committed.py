@@ -10,7 +10,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import Final, Literal
 
-from hsm_pool.common.audit_record import AuditRecord
+from hsm_pool.common.audit.audit_record import AuditRecord
 
 __all__ = ["Committed", "Written"]
 

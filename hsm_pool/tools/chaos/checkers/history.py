@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
-from hsm_pool.common.atomic_write import fsync_path
+from hsm_pool.common.files.atomic_write import fsync_path
 from hsm_pool.tools.chaos.checkers.linearizability import Operation
 from hsm_pool.tools.chaos.checkers.models import SPECIFICATIONS
 from security_domain.encoding import field_mismatch

@@ -20,7 +20,7 @@ from hsm_pool.tools.chaos.faults.effects import cannot_write, have_exited
 from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault, not_injected
 from hsm_pool.tools.chaos.own_disk import own_disk_of
 from hsm_pool.tools.chaos.under_test import PARTITIONS, PoolUnderTest
-from hsm_pool.tools.operator_command import start_existing
+from hsm_pool.tools.harness.operator_command import start_existing
 
 _ADMISSION_SECONDS: Final = ADMISSION_MS / 1000
 _FIRST_PAGES_BYTES: Final = 2 * 4096

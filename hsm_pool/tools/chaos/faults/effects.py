@@ -9,7 +9,7 @@ from typing import Final
 
 from hsm_pool.client import audit_calls, real_clock
 from hsm_pool.errors import AuditUnavailable, MHSMError
-from hsm_pool.node.supervision.processes import is_running, state_of
+from hsm_pool.node.process_control.processes import is_running, state_of
 from hsm_pool.tools.chaos.under_test import PoolUnderTest, status_of
 from mhsm.audit.v1 import audit_pb2
 

@@ -9,7 +9,7 @@ from typing import Final
 
 from hsm_pool.client.region_files import RegionFiles
 from hsm_pool.client.region_pair import RegionPair, region_directories
-from hsm_pool.node.supervision.process_facts import process_files
+from hsm_pool.node.process_control.process_facts import process_files
 from hsm_pool.tools.chaos.faults.effects import have_exited
 from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault, not_injected
 from hsm_pool.tools.chaos.faults.signals import pause

@@ -10,11 +10,11 @@ from functools import partial
 from typing import Final
 
 from hsm_pool.client.region_pair import region_directories
-from hsm_pool.tools import development_officers
 from hsm_pool.tools.chaos.faults.effects import have_exited, signal_took_effect
 from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault, not_injected
 from hsm_pool.tools.chaos.under_test import PARTITIONS, PARTS, PoolUnderTest
-from hsm_pool.tools.operator_command import start_existing
+from hsm_pool.tools.development import development_officers
+from hsm_pool.tools.harness.operator_command import start_existing
 
 Victims = Sequence[tuple[int, str]]
 """Pairs of a partition index and the name of a process on its node."""

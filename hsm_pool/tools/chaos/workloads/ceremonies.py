@@ -6,8 +6,8 @@ import random
 
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError
-from hsm_pool.tools import development_officers
 from hsm_pool.tools.chaos.workloads.workload import Workload, WorkloadContext
+from hsm_pool.tools.development import development_officers
 
 
 class Ceremonies(Workload):

@@ -13,7 +13,7 @@ from hsm_pool.partition.core.access.roles import CRYPTO_USER
 from hsm_pool.tools.chaos.checkers.changes import ChangeLog
 from hsm_pool.tools.chaos.under_test import PARTITIONS
 from hsm_pool.tools.chaos.workloads.workload import Workload, WorkloadContext
-from hsm_pool.tools.operator_command import mhsm
+from hsm_pool.tools.harness.operator_command import mhsm
 
 _CALL_SECONDS: Final = 4.0
 _DIGEST: Final = hashlib.sha256(b"roles").digest()

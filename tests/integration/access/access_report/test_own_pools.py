@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from hsm_pool.cli.pool import run_report
+from hsm_pool.cli.pool.programs import run_report
 from hsm_pool.cloud.client import CloudClient
-from hsm_pool.common.azure_hosts import GRAPH
+from hsm_pool.common.azure.azure_hosts import GRAPH
 from hsm_pool.partition.core.access.vault_access import SECRETS_USER
 from hsm_pool.testing.calls import Calls
 from tests.support.gateway_client import GatewayClient

@@ -8,7 +8,7 @@ import pytest
 from hsm_pool import seed
 from hsm_pool.client.calls import sign_batch
 from hsm_pool.client.pool import Pool
-from hsm_pool.common.azure_policy.model import FACTS_PATH
+from hsm_pool.common.azure.azure_policy.model import FACTS_PATH
 from hsm_pool.errors import PartitionStarting, PermissionDenied
 from hsm_pool.testing.calls import Calls
 from hsm_pool.tools.access_report import formats, sources

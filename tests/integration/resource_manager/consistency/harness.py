@@ -8,10 +8,10 @@ import uuid
 from contextlib import contextmanager
 
 from hsm_pool.cloud.messages import ApiError, Request
-from hsm_pool.cloud.principals import Caller
 from hsm_pool.cloud.resets import Resets
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
-from hsm_pool.common.resource_ids import SUBSCRIPTION_KEY
+from hsm_pool.cloud.tenant.principals import Caller
+from hsm_pool.common.azure.resource_ids import SUBSCRIPTION_KEY
 from tests.support.azure_rbac import ASSIGNMENTS, CONTRIBUTOR, DEFINITIONS, SUBSCRIPTION, TENANT
 from tests.support.rest_client import token_of
 from tests.unit.cloud import deployments

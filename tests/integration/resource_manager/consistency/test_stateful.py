@@ -14,7 +14,7 @@ from functools import partial
 
 import pytest
 
-from hsm_pool.common.resource_ids import ResourceId
+from hsm_pool.common.azure.resource_ids import ResourceId
 from tests.integration.resource_manager.consistency.harness import (
     HSM,
     IDENTITY_TYPE,

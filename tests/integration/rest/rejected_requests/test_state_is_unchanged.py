@@ -9,7 +9,7 @@ from typing import Any, cast
 
 import pytest
 
-from hsm_pool.common.backup_job import BackupJob
+from hsm_pool.common.azure.backup_job import BackupJob
 from hsm_pool.partition.api.rest.resource_routes import ResourceRoutes
 from hsm_pool.partition.api.rest.server import all_routes, all_vault_routes
 from hsm_pool.partition.core.model import VaultRecord

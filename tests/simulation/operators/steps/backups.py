@@ -7,7 +7,8 @@ import os
 from dataclasses import dataclass, field
 from random import Random
 
-from hsm_pool.client import backup_calls, calls
+from hsm_pool.client import calls
+from hsm_pool.client.builders import backup_calls
 from hsm_pool.errors import MHSMError
 from hsm_pool.partition.core.model import RestorePhase
 from hsm_pool.partition.services.admin.backups import all_objects

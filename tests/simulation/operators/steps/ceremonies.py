@@ -9,8 +9,9 @@ from typing import Any
 from cryptography.hazmat.primitives.asymmetric import rsa
 
 from hsm_pool import limits
-from hsm_pool.client import calls, ceremony_options
-from hsm_pool.common.rpc_errors import from_rpc
+from hsm_pool.client import calls
+from hsm_pool.client.builders import ceremony_options
+from hsm_pool.common.network.rpc_errors import from_rpc
 from hsm_pool.errors import MHSMError
 from hsm_pool.partition.ceremony.ceremony_attempts import Purpose
 from security_domain import container, officers, submission

@@ -11,7 +11,7 @@ from fabric_controller.enclave_client import EnclaveError
 from fabric_controller.issuing import issue
 from fabric_controller.observe import PartitionView
 from fabric_controller.work import OK, Goal, Issuer, Replacement, RollOut, Verb, goal_entry
-from hsm_pool.common.rpc_errors import CallIndefinite, CallRefused
+from hsm_pool.common.network.rpc_errors import CallIndefinite, CallRefused
 from hsm_pool.errors import MHSMError
 from tests.simulation.operators.history import Step
 from tests.simulation.operators.images import AFFECTED, VERSIONS

@@ -7,7 +7,7 @@ import pytest
 from hsm_pool.cloud.blobs import azurite
 from hsm_pool.cloud.resource_manager.encrypted import PRIVATE
 from hsm_pool.cloud.resource_manager.providers.diagnostic_settings import TYPE
-from hsm_pool.common.resource_ids import ResourceId
+from hsm_pool.common.azure.resource_ids import ResourceId
 from tests.unit.cloud.deployments import Deployer, resource, template
 from tests.unit.cloud.diagnostics.conftest import ACCOUNT, AUDIT, SETTINGS, STANDARD
 from tests.unit.cloud.resource_manager import APPLICATION, GROUP, VAULT_ID

@@ -9,8 +9,8 @@ from http.server import ThreadingHTTPServer
 from hsm_pool.cloud.diagnostics.feed import Feed
 from hsm_pool.cloud.diagnostics.records import Resource
 from hsm_pool.cloud.resource_manager import first_pool
-from hsm_pool.cloud.routes import FirstPool, HsmRoute, PartitionPorts, RegionRoute, Routes
-from hsm_pool.common.http_requests import RequestHandler
+from hsm_pool.cloud.routing.routes import FirstPool, HsmRoute, PartitionPorts, RegionRoute, Routes
+from hsm_pool.common.network.http_requests import RequestHandler
 from hsm_pool.node.provisioning.pki import SHORT_VALIDITY, Authority
 
 HOST = "contoso.managedhsm.azure.net"

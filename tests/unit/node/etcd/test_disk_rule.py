@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from hsm_pool.common.disk_reports import DiskVersion, PeerView
+from hsm_pool.common.health.disk_reports import DiskVersion, PeerView
 from hsm_pool.node.etcd.disk_rule import (
     Disk,
     Found,

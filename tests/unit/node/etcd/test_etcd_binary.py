@@ -15,7 +15,7 @@ import pytest
 
 from hsm_pool.node.etcd import etcd_binary
 from hsm_pool.node.etcd.etcd_binary import EtcdUnusable, check_version, find_etcd
-from hsm_pool.node.supervision.processes import is_running
+from hsm_pool.node.process_control.processes import is_running
 
 Script = Callable[[str], str]
 _TIMEOUT_SECONDS_MAX = 15

@@ -2,8 +2,8 @@
 
 from contextlib import closing
 
-from hsm_pool.client import node_settings
-from hsm_pool.common.member_health import MemberHealth
+from hsm_pool.common.health.member_health import MemberHealth
+from hsm_pool.data_directory import node_settings
 from hsm_pool.partition.runtime.health_checks import HealthChecks
 from hsm_pool.partition.store.etcd_client import EtcdClient
 from tests.support.running_pool import until

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import grpc
 import pytest
 
-from hsm_pool.common import inner_channels
+from hsm_pool.common.network import inner_channels
 from hsm_pool.node.etcd import membership
 from hsm_pool.node.etcd.disk_rule import Membership
 from mhsm.etcd.v3 import rpc_pb2, rpc_pb2_grpc

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from hsm_pool.common.disk_reports import PeerView
+from hsm_pool.common.health.disk_reports import PeerView
 from hsm_pool.common.settings import NodeSettings
 from hsm_pool.node.etcd import store_member
 from hsm_pool.node.etcd.disk_rule import Admitted, Membership, MembersResponded, State, report_for

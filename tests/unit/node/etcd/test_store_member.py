@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from hsm_pool import limits
-from hsm_pool.common.etcd_versions import Version
+from hsm_pool.common.health.etcd_versions import Version
 from hsm_pool.common.settings import StoreMemberSettings
 from hsm_pool.node.etcd.store_member import command, command_of
 from tests.unit.node.supervision.node_directory import node

@@ -7,8 +7,8 @@ from pathlib import Path
 
 from hsm_pool.node.etcd import store_member
 from hsm_pool.node.etcd.store_disk import StoreDisk
-from hsm_pool.node.supervision import agent
-from hsm_pool.node.supervision.processes import Child
+from hsm_pool.node.node_agent import agent
+from hsm_pool.node.process_control.processes import Child
 from tests.unit.node.supervision.node_directory import node
 
 SECONDS_MAX = 20.0

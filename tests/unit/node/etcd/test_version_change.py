@@ -10,9 +10,9 @@ from dataclasses import replace
 import pytest
 
 from hsm_pool.cli.common.exit_codes import Failure
-from hsm_pool.cli.pool import etcd_change, pool_settings
-from hsm_pool.cli.pool.up_options import PoolOptions
-from hsm_pool.client import node_settings
+from hsm_pool.cli.pool.up import etcd_change, pool_settings
+from hsm_pool.cli.pool.up.up_options import PoolOptions
+from hsm_pool.data_directory import node_settings
 from hsm_pool.node.etcd import member_data, store_member, version_record
 from hsm_pool.node.provisioning.layout import NewPool, provision
 from hsm_pool.partition.store.etcd_client import EtcdClient

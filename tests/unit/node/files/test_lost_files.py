@@ -17,24 +17,23 @@ from cryptography import x509
 
 from hsm_pool.cli.common.exit_codes import Failure
 from hsm_pool.cli.tools import firmware_commands
-from hsm_pool.client import node_settings
-from hsm_pool.client.data_directory import ADMISSION_POLICY, DirectoryRefused
 from hsm_pool.client.region_files import RegionFiles
 from hsm_pool.cloud.documents import DocumentStore
 from hsm_pool.cloud.resource_manager import state
-from hsm_pool.node import extension_pool, hosted_pool
+from hsm_pool.data_directory import node_settings
+from hsm_pool.data_directory.pool_files import ADMISSION_POLICY, DirectoryRefused
+from hsm_pool.node.cloud import extension_pool, hosted_pool
 from hsm_pool.node.files import inventory, repair, table
 from hsm_pool.node.files.damage import find_in_all_pools
-from hsm_pool.node.provisioning import pki, pool_firmware, stored_options
+from hsm_pool.node.provisioning import pki, pool_firmware, region_state, stored_options
 from hsm_pool.node.provisioning.layout import NewPool, provision
-from hsm_pool.node.supervision import region_state
 from hsm_pool.partition.firmware import image
 from hsm_pool.partition.firmware.measurement import PACKAGES
 from hsm_pool.partition.firmware.slots import Slots
 from hsm_pool.partition.firmware.update import FirmwareSource
 from hsm_pool.pkcs11.constants import Attribute, ObjectClass
 from hsm_pool.pkcs11.kept_objects import StoredObjects
-from hsm_pool.tools import development_firmware
+from hsm_pool.tools.development import development_firmware
 from tests.support.file_damage import WAYS, damage
 from tests.support.file_damage import start_without_processes as start
 

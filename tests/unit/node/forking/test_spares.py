@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from hsm_pool.node.supervision.ownership import CAPABILITIES
-from hsm_pool.node.supervision.processes import is_running
+from hsm_pool.node.process_control.ownership import CAPABILITIES
+from hsm_pool.node.process_control.processes import is_running
 from hsm_pool.tools.chaos.moved_clock import moved_clock
 from tests.support.kernel import needs_mounts
 from tests.support.running_pool import ROOT, until
@@ -44,10 +44,10 @@ if __name__ == "__main__":
 TEMPLATE = """
 import os, signal, sys, threading
 from pathlib import Path
-from hsm_pool.common import interpreter
+from hsm_pool.common.process import interpreter
 from hsm_pool.node.forking import spares
 from hsm_pool.node.forking.loaded_code import LoadedCode
-from hsm_pool.node.supervision.processes import Child, RunAs
+from hsm_pool.node.process_control.processes import Child, RunAs
 
 def run():
     child.start()
@@ -69,7 +69,7 @@ NO_CHILD_IS_LEFT = """
 assert not Path(f"/proc/self/task/{os.getpid()}/children").read_text()
 """
 SEPARATE_USERS = """
-from hsm_pool.node.supervision import bind_mounts, users
+from hsm_pool.node.process_control import bind_mounts, users
 bind_mounts.expose_paths(users._code_paths())
 """
 

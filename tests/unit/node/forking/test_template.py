@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from hsm_pool.cli.pool.supervisor_launcher import SupervisorLauncher
-from hsm_pool.node.supervision.process_facts import process_files, stop_pool
-from hsm_pool.node.supervision.processes import is_running
+from hsm_pool.cli.pool.up.supervisor_launcher import SupervisorLauncher
+from hsm_pool.node.process_control.process_facts import process_files, stop_pool
+from hsm_pool.node.process_control.processes import is_running
 from tests.support.running_pool import until
 
 pytestmark = pytest.mark.slow

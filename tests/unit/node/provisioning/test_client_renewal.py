@@ -17,11 +17,11 @@ from cryptography import x509
 from hsm_pool.cli.access.client_commands import client_group
 from hsm_pool.cli.common.failures import failure_of
 from hsm_pool.cli.main import mhsm
-from hsm_pool.client import channels
 from hsm_pool.client.connection import PaymentConnection
-from hsm_pool.client.data_directory import pool_settings
 from hsm_pool.client.errors import PoolUnreachable
 from hsm_pool.client.payment import PaymentHost
+from hsm_pool.client.transport import channels
+from hsm_pool.data_directory.pool_files import pool_settings
 from hsm_pool.node.provisioning.layout import NewPool, provision
 from hsm_pool.node.provisioning.pki import Authority
 

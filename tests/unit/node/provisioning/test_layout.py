@@ -15,10 +15,10 @@ from typing import Any
 
 import pytest
 
-from hsm_pool.client.data_directory import DirectoryRefused, is_pool, pool_settings
-from hsm_pool.client.development_client import object_id
 from hsm_pool.common import settings
 from hsm_pool.common.settings import NodeSettings, PartitionSettings
+from hsm_pool.data_directory.development_client import object_id
+from hsm_pool.data_directory.pool_files import DirectoryRefused, is_pool, pool_settings
 from hsm_pool.node.provisioning.layout import ExternalIssuer, ExternalStore, NewPool, provision
 from hsm_pool.partition.core.access.roles import CRYPTO_OFFICER, CRYPTO_USER
 from tests.support.running_pool import mhsm

@@ -13,9 +13,10 @@ from cryptography import x509
 
 from hsm_pool.cli.main import mhsm
 from hsm_pool.client.connection import load_running
-from hsm_pool.client.data_directory import DirectoryRefused, local_nodes, pool_settings
-from hsm_pool.common import settings, shared_files
+from hsm_pool.common import settings
+from hsm_pool.common.azure import shared_files
 from hsm_pool.common.settings import NodeSettings, PartitionSettings, listened_on
+from hsm_pool.data_directory.pool_files import DirectoryRefused, local_nodes, pool_settings
 from hsm_pool.node.etcd.store_member import command_of
 from hsm_pool.node.files import damage
 from hsm_pool.node.provisioning import ports

@@ -17,7 +17,8 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, ObjectIdentifier
 
-from hsm_pool.node.provisioning import cloud_certificates, pki
+from hsm_pool.node.cloud import cloud_certificates
+from hsm_pool.node.provisioning import pki
 from hsm_pool.node.provisioning.layout import NewPool, provision
 from hsm_pool.node.provisioning.pki import Authority
 from hsm_pool.node.provisioning.server_certificates import VAULT_HOSTS, renew

@@ -13,12 +13,12 @@ import pytest
 from click.testing import CliRunner
 
 from hsm_pool import limits
-from hsm_pool.cli.pool import store_quota
-from hsm_pool.cli.pool.up_command import up
-from hsm_pool.client import node_settings
-from hsm_pool.client.data_directory import pool_settings
+from hsm_pool.cli.pool.up import store_quota
+from hsm_pool.cli.pool.up.up_command import up
 from hsm_pool.common import settings
 from hsm_pool.common.settings import AttestationAuthority, NodeSettings, PartitionSettings, TraceSettings
+from hsm_pool.data_directory import node_settings
+from hsm_pool.data_directory.pool_files import pool_settings
 from hsm_pool.node.provisioning.layout import ExternalIssuer, ExternalStore, NewPool, provision
 from hsm_pool.node.provisioning.stored_options import ImmutableOption, changed_files
 

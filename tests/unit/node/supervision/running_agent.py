@@ -15,7 +15,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from hsm_pool.node.supervision import pidfd
+from hsm_pool.node.process_control import pidfd
 
 SECONDS_MAX = 60.0
 """Timeout of every wait; generous, and never asserted on."""
@@ -25,8 +25,8 @@ ProcessIds = dict[str, int | None]
 AGENT = """
 import sys
 from hsm_pool.node import __main__
-from hsm_pool.node.supervision import agent
-from hsm_pool.node.supervision import exit_notice
+from hsm_pool.node.node_agent import agent
+from hsm_pool.node.node_agent import exit_notice
 exit_notice._CALL_SECONDS = 60.0
 _, settings_file, *command = sys.argv
 agent.partition_command = lambda settings: command

@@ -15,8 +15,8 @@ from hsm_pool.common.settings import FirmwareSettings
 from hsm_pool.node.etcd import store_member
 from hsm_pool.node.etcd.disk_rule import Admitted
 from hsm_pool.node.etcd.store_disk import StoreDisk
-from hsm_pool.node.supervision import partition_admission as admission
-from hsm_pool.node.supervision.partition_admission import Admission
+from hsm_pool.node.node_agent import partition_admission as admission
+from hsm_pool.node.node_agent.partition_admission import Admission
 from hsm_pool.partition.firmware.slots import Slots
 from tests.support import member_logs
 from tests.unit.node.supervision.node_directory import node

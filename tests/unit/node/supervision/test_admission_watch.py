@@ -16,9 +16,9 @@ import pytest
 from hsm_pool.common import settings
 from hsm_pool.common.settings import NodeSettings, PartitionSettings
 from hsm_pool.node.etcd.disk_rule import Membership
+from hsm_pool.node.node_agent import partition_admission
+from hsm_pool.node.node_agent.partition_admission import Admission, AdmissionWatch
 from hsm_pool.node.provisioning.layout import NewPool, provision
-from hsm_pool.node.supervision import partition_admission
-from hsm_pool.node.supervision.partition_admission import Admission, AdmissionWatch
 from mhsm.node.v1 import node_pb2_grpc
 from mhsm.node.v1.node_pb2 import GetAdmissionRequest, GetAdmissionResponse
 

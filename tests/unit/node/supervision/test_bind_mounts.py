@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from hsm_pool.node.supervision.bind_mounts import PathNotReachable, expose_paths
+from hsm_pool.node.process_control.bind_mounts import PathNotReachable, expose_paths
 from tests.support.kernel import needs_mounts
 
 _PASSING = """
 import json, os, pathlib, sys
-from hsm_pool.node.supervision.bind_mounts import expose_paths
+from hsm_pool.node.process_control.bind_mounts import expose_paths
 directory, passage = pathlib.Path(sys.argv[1]), sys.argv[2] == "yes"
 if passage:
     expose_paths([directory / "closed" / "deep" / "needed", directory / "closed" / "file"])
@@ -72,7 +72,7 @@ def test_only_the_needed_paths_are_reachable(directory: Path, bind_mounts: str) 
 
 _REPLACING = """
 import pathlib, subprocess, sys
-from hsm_pool.node.supervision.bind_mounts import expose_paths, refresh_mounts
+from hsm_pool.node.process_control.bind_mounts import expose_paths, refresh_mounts
 needed, new, renew = pathlib.Path(sys.argv[1]), pathlib.Path(sys.argv[2]), sys.argv[3] == "yes"
 outside = subprocess.Popen(["sh", "-c", 'read line; rm -r "$1"; mv "$2" "$1"', "sh", needed, new],
     stdin=subprocess.PIPE)

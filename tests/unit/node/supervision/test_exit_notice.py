@@ -21,9 +21,9 @@ from cryptography import x509
 
 from hsm_pool.common import settings
 from hsm_pool.common.settings import NodeSettings, PartitionSettings
+from hsm_pool.node.node_agent import exit_notice
+from hsm_pool.node.node_agent.exit_notice import ExitNotices, incarnation, partition_is_dead
 from hsm_pool.node.provisioning.layout import ExternalStore, NewPool, provision
-from hsm_pool.node.supervision import exit_notice
-from hsm_pool.node.supervision.exit_notice import ExitNotices, incarnation, partition_is_dead
 from hsm_pool.partition.store.state_file import StateDirectory
 from mhsm.node.v1 import node_pb2, node_pb2_grpc
 from tests.unit.node.supervision.running_agent import AGENT, SECONDS_MAX, Lines, RunningAgent
@@ -242,7 +242,7 @@ def test_the_same_exits_are_announced_once_the_lock_is_free(node: Node) -> None:
 
 _RACE = f"""
 from pathlib import Path
-from hsm_pool.node.supervision import agent
+from hsm_pool.node.node_agent import agent
 from hsm_pool.partition.store.state_file import StateDirectory
 look, started = agent.partition_is_dead, []
 def then_another_starts(node):

@@ -11,19 +11,20 @@ from unittest.mock import Mock
 
 import pytest
 
-from hsm_pool.client import node_settings, region_files
-from hsm_pool.client.data_directory import ADMISSION_POLICY, PLATFORM_ROOT, DirectoryRefused
+from hsm_pool.client import region_files
 from hsm_pool.client.region_files import LinkReport, Observation, RegionFiles
-from hsm_pool.cloud import routes
 from hsm_pool.cloud.resource_manager import state
-from hsm_pool.common import region, rest_formats, settings, spare_files
-from hsm_pool.common.cloud_identity import PURGE_PROTECTION_FILE
-from hsm_pool.node import extension_pool
-from hsm_pool.node.files import losses
-from hsm_pool.node.provisioning import ports, stored_options, stored_rest_formats
+from hsm_pool.cloud.routing import routes
+from hsm_pool.common import settings
+from hsm_pool.common.azure import region, rest_formats
+from hsm_pool.common.azure.cloud_identity import PURGE_PROTECTION_FILE
+from hsm_pool.common.files import spare_files
+from hsm_pool.data_directory import node_settings
+from hsm_pool.data_directory.pool_files import ADMISSION_POLICY, PLATFORM_ROOT, DirectoryRefused
+from hsm_pool.node.cloud import extension, extension_pool, local_cloud, losses
+from hsm_pool.node.provisioning import ports, region_state, stored_options, stored_rest_formats
 from hsm_pool.node.provisioning.layout import ExternalStore, NewPool, provision
-from hsm_pool.node.supervision import extension, local_cloud, region_state
-from hsm_pool.node.supervision.admission_policy_spare import AdmissionPolicySpare
+from hsm_pool.node.supervisor.admission_policy_spare import AdmissionPolicySpare
 from hsm_pool.partition.core.model import REFILL
 from hsm_pool.partition.firmware.slots import Slots
 from tests.support.extended_pool import store_extension

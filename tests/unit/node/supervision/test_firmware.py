@@ -14,9 +14,9 @@ import pytest
 
 from hsm_pool.common import settings as settings_module
 from hsm_pool.common.settings import NodeSettings
+from hsm_pool.node.node_agent import agent
+from hsm_pool.node.process_control.processes import Child, minimal_environment
 from hsm_pool.node.provisioning.layout import NewPool, provision
-from hsm_pool.node.supervision import agent
-from hsm_pool.node.supervision.processes import Child, minimal_environment
 from hsm_pool.partition.firmware.failures import Failure
 from hsm_pool.partition.firmware.running import running
 from hsm_pool.partition.firmware.slots import INSTALLED, STARTS_MAX, Slots
@@ -28,7 +28,7 @@ pytestmark = pytest.mark.slow
 AGENT = """
 import sys
 from hsm_pool.node import __main__
-from hsm_pool.node.supervision import agent
+from hsm_pool.node.node_agent import agent
 agent.START_SECONDS, agent._LOOP_SECONDS = float(sys.argv[2]), 0.1
 agent._PARTITION_BACKOFF_SECONDS = 0.05, 0.05
 sys.argv = ["node_agent", "--settings", sys.argv[1]]
@@ -155,7 +155,7 @@ def test_a_lost_firmware_directory_does_not_undo_a_patch(node: Path) -> None:
 def test_the_start_timeout_extends_the_limits_of_child_processes(monkeypatch, value, expected) -> None:
     monkeypatch.setenv("MHSM_START_TIMEOUT", value)
     program = (
-        "from fabric_controller import planner; from hsm_pool.node.supervision import agent;"
+        "from fabric_controller import planner; from hsm_pool.node.node_agent import agent;"
         "print(round(agent.START_SECONDS), planner.STALL_TIMEOUT_MS, planner.ATTEMPTS_MAX, end='')"
     )
     assert (

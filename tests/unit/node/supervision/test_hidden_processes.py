@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
+from hsm_pool.node.process_control.process_facts import signal_descendant
+from hsm_pool.node.process_control.processes import cpu_time_ns, is_running
 from hsm_pool.node.provisioning import ports
-from hsm_pool.node.supervision import shared_port
-from hsm_pool.node.supervision.process_facts import signal_descendant
-from hsm_pool.node.supervision.processes import cpu_time_ns, is_running
+from hsm_pool.node.supervisor import shared_port
 from tests.support.running_pool import until
 
 

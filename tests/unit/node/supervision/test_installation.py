@@ -9,9 +9,9 @@ import sys
 
 import pytest
 
-from hsm_pool.common.process_environment import ETCD_COMMAND
+from hsm_pool.common.process.process_environment import ETCD_COMMAND
 from hsm_pool.node.etcd import etcd_wrapper
-from hsm_pool.node.supervision import trial_import
+from hsm_pool.node.process_control import trial_import
 from tests.support.kernel import needs_bubblewrap, needs_landlock, needs_mounts
 from tests.support.layouts import LAYOUTS, Layout
 from tests.support.running_pool import ROOT
@@ -22,7 +22,7 @@ _CONFINED = """
 import json, os, shutil, subprocess, sys
 from pathlib import Path
 from hsm_pool.node.etcd import etcd_binary
-from hsm_pool.node.supervision import installation, processes, sandbox
+from hsm_pool.node.process_control import installation, processes, sandbox
 from hsm_pool.partition.sandbox import confinement
 
 etcd, node, *files = sys.argv[1:]
@@ -98,7 +98,7 @@ def test_an_ordinary_installation_needs_no_trial_and_no_further_rule(tmp_path):
     layout = Layout(tmp_path)
     layout.variables["LD_LIBRARY_PATH"] = str(tmp_path)
     program = """
-from hsm_pool.node.supervision import installation
+from hsm_pool.node.process_control import installation
 installation.trial_import.run = None
 installation.export_paths("")
 print(installation.landlock.installation_paths())
@@ -122,7 +122,7 @@ def test_other_users_reach_a_library_by_its_link_in_a_private_directory(tmp_path
     layout.library_variable()
     program = """
 import os, pathlib, sys
-from hsm_pool.node.supervision.bind_mounts import expose_paths
+from hsm_pool.node.process_control.bind_mounts import expose_paths
 expose_paths([pathlib.Path(sys.argv[1])])
 os.setuid(20001)
 print(open(sys.argv[1], "rb").read(4)[1:])

@@ -11,13 +11,13 @@ from unittest.mock import Mock
 
 import pytest
 
-from hsm_pool.cloud import routes
-from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.cloud.resource_manager.event_grid.webhooks import Endpoint, WebhookError, allowed_addresses
+from hsm_pool.cloud.routing import routes
 from hsm_pool.common import settings
+from hsm_pool.data_directory import cloud_settings
+from hsm_pool.node.cloud import local_cloud
 from hsm_pool.node.provisioning import ports
 from hsm_pool.node.provisioning.layout import NewPool, provision
-from hsm_pool.node.supervision import local_cloud
 
 pytestmark = pytest.mark.exhaustive
 

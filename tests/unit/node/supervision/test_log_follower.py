@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import closing
 from pathlib import Path
 
-from hsm_pool.node.supervision.log_follower import LogFollower
+from hsm_pool.node.process_control.log_follower import LogFollower
 
 
 def append(file: Path, text: str) -> None:

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from hsm_pool.node.supervision import ownership
-from hsm_pool.node.supervision import users as users_module
-from hsm_pool.node.supervision.ownership import NodeUsers
-from hsm_pool.node.supervision.users import Users
+from hsm_pool.node.process_control import ownership
+from hsm_pool.node.process_control import users as users_module
+from hsm_pool.node.process_control.ownership import NodeUsers
+from hsm_pool.node.process_control.users import Users
 
 ME = os.geteuid()
 AGENT = NodeUsers(ME, ME, ME)

@@ -11,7 +11,7 @@ import sys
 
 import pytest
 
-from hsm_pool.node.supervision import pidfd
+from hsm_pool.node.process_control import pidfd
 from tests.support.kernel import needs_seccomp
 from tests.support.layouts import refusing
 from tests.support.running_pool import ROOT
@@ -64,7 +64,7 @@ def test_no_source_file_uses_what_conda_forge_lacks() -> None:
 def test_only_the_expected_process_is_signalled_without_pidfd(error: str, call: str) -> None:
     program = """
 import signal, subprocess
-from hsm_pool.node.supervision.pidfd import signal_if
+from hsm_pool.node.process_control.pidfd import signal_if
 child = subprocess.Popen(["cat"], stdin=subprocess.PIPE)
 assert not signal_if(child.pid, signal.SIGKILL, lambda: False)
 assert signal_if(child.pid, signal.SIGTERM, lambda: True)

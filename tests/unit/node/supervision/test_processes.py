@@ -14,14 +14,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from hsm_pool.node.provisioning.layout import NewPool, provision
-from hsm_pool.node.supervision.processes import (
+from hsm_pool.node.process_control.processes import (
     Child,
     is_running,
     minimal_environment,
     next_wait_seconds,
     use_batch_scheduling,
 )
+from hsm_pool.node.provisioning.layout import NewPool, provision
 from tests.support.running_pool import until
 from tests.unit.node.supervision.running_agent import (
     SECONDS_MAX,
@@ -72,7 +72,9 @@ def make_child(tmp_path: Path) -> Iterator[MakeChild]:
 def now(monkeypatch: pytest.MonkeyPatch) -> float:
     """Freeze the clock that schedules restarts, and return its time."""
     frozen = 1_000.0
-    monkeypatch.setattr("hsm_pool.node.supervision.processes.time", SimpleNamespace(monotonic=lambda: frozen))
+    monkeypatch.setattr(
+        "hsm_pool.node.process_control.processes.time", SimpleNamespace(monotonic=lambda: frozen)
+    )
     return frozen
 
 
@@ -258,7 +260,7 @@ def test_a_process_whose_name_looks_like_a_state_runs(tmp_path: Path) -> None:
 
 _PARENT = """
 import subprocess, sys
-from hsm_pool.node.supervision.processes import with_parent_death_signal
+from hsm_pool.node.process_control.processes import with_parent_death_signal
 child = subprocess.Popen(with_parent_death_signal(sys.argv[1:]), stdout=subprocess.PIPE)
 child.stdout.readline()
 print(child.pid, flush=True)
@@ -288,7 +290,7 @@ while read -r _ _ _ parent _ </proc/$$/stat && [ "$parent" = $PPID ]; do :; done
 exec {} "$@"
 """
 _STARTS_A_CHILD = """
-from hsm_pool.node.supervision.processes import Child
+from hsm_pool.node.process_control.processes import Child
 child = Child("orphan", ["echo", "running"], None, (1, 1))
 child.start()
 child.process.wait()
@@ -354,7 +356,7 @@ def test_the_log_of_a_long_running_process_is_bounded(
     make_child: MakeChild, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """G8: otherwise a partition that runs for months, or a client that makes it log, fills the disk."""
-    monkeypatch.setattr("hsm_pool.node.supervision.processes._LOG_BYTES_MAX", 1_000)
+    monkeypatch.setattr("hsm_pool.node.process_control.processes._LOG_BYTES_MAX", 1_000)
     writing = "import sys\nwhile line := input(): print(line, flush=True)"
     reader, writer = os.pipe()
     child = make_child(

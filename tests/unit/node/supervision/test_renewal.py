@@ -16,9 +16,9 @@ import pytest
 
 from hsm_pool.common import settings as settings_module
 from hsm_pool.common.settings import NodeSettings
+from hsm_pool.node.node_agent.renewal import RestartPolicy
+from hsm_pool.node.process_control.processes import Child
 from hsm_pool.node.provisioning.layout import NewPool, provision
-from hsm_pool.node.supervision.processes import Child
-from hsm_pool.node.supervision.renewal import RestartPolicy
 from hsm_pool.partition.sandbox.confinement import HeldFiles
 from tests.support.kernel import needs_landlock
 from tests.support.running_pool import until
@@ -29,7 +29,7 @@ pytestmark = pytest.mark.slow
 _SLEEPING = "import time; time.sleep(120)"
 _PARTITION = f"import program; print(program.VERSION, flush=True); {_SLEEPING}"
 _AGENT_WITH_SHORT_SLOTS = f"""
-from hsm_pool.node.supervision import renewal
+from hsm_pool.node.node_agent import renewal
 renewal._SLOT_SECONDS, renewal._WAITING_SECONDS = 0.1, 0.01
 {AGENT}
 """

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 import fabric_controller
-from hsm_pool.node.supervision import sandbox
-from hsm_pool.node.supervision.processes import is_running
-from hsm_pool.node.supervision.sandbox import await_sandbox, wrap_in_sandbox
+from hsm_pool.node.process_control import sandbox
+from hsm_pool.node.process_control.processes import is_running
+from hsm_pool.node.process_control.sandbox import await_sandbox, wrap_in_sandbox
 from tests.support.kernel import needs_bubblewrap
 from tests.support.running_pool import until
 

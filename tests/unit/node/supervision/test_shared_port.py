@@ -11,7 +11,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from hsm_pool.cli.common.exit_codes import UNREACHABLE
-from hsm_pool.cli.pool import pool_start, up_command
+from hsm_pool.cli.pool.up import pool_start, up_command
 from hsm_pool.node.provisioning import ports
 from hsm_pool.node.provisioning.layout import NewPool, provision
 

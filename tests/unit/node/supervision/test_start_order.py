@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from hsm_pool.node.supervision import start_order
-from hsm_pool.node.supervision.processes import Child
-from hsm_pool.node.supervision.start_order import StartOrder
+from hsm_pool.node.process_control.processes import Child
+from hsm_pool.node.supervisor import start_order
+from hsm_pool.node.supervisor.start_order import StartOrder
 from tests.support import member_logs
 
 

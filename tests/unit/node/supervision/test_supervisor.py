@@ -15,12 +15,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hsm_pool.node.supervision.processes import Child
-from hsm_pool.node.supervisor import Supervisor
-from hsm_pool.node.supervisor_jobs import connection_file
-from hsm_pool.node.supervisor_jobs.agent_process import AgentProcess, parse_agent_report
-from hsm_pool.node.supervisor_jobs.controller_process import ControllerProcess
-from hsm_pool.node.supervisor_jobs.pool_processes import PoolProcesses
+from hsm_pool.node.process_control.processes import Child
+from hsm_pool.node.supervisor import connection_file
+from hsm_pool.node.supervisor.__main__ import Supervisor
+from hsm_pool.node.supervisor.agent_process import AgentProcess, parse_agent_report
+from hsm_pool.node.supervisor.controller_process import ControllerProcess
+from hsm_pool.node.supervisor.pool_processes import PoolProcesses
 
 
 def line(**changes: Any) -> bytes:
@@ -152,7 +152,7 @@ def test_the_supervisor_stops_with_one_line_if_its_directory_is_moved(
 
 
 def test_the_supervisor_rotates_its_own_log(tmp_path: Path, signals, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("hsm_pool.node.supervision.processes._LOG_BYTES_MAX", 4)
+    monkeypatch.setattr("hsm_pool.node.process_control.processes._LOG_BYTES_MAX", 4)
     assert run_once(tmp_path, signals, lambda: (tmp_path / "supervisor.log").write_text("full")) == 0
     logs = {file.name: file.read_text() for file in tmp_path.iterdir()}
     assert logs == {"supervisor.log": "", "supervisor.1.log": "full"}

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from hsm_pool.limits import FIRST_USER_ID
-from hsm_pool.node.supervision import users
-from hsm_pool.node.supervision.ownership import CAPABILITIES
-from hsm_pool.node.supervision.users import NotSeparated, Users, separate
+from hsm_pool.node.process_control import users
+from hsm_pool.node.process_control.ownership import CAPABILITIES
+from hsm_pool.node.process_control.users import NotSeparated, Users, separate
 from tests.support.kernel import needs_root
 
 
@@ -43,7 +43,7 @@ def test_users_are_not_separated_without_root(tmp_path: Path, monkeypatch: pytes
 def test_a_root_that_may_not_change_users_is_not_separated(tmp_path: Path) -> None:
     """As in many containers. Control: with the capability, the same root user gets further."""
     separating = (
-        "import sys, pathlib; from hsm_pool.node.supervision import users;"
+        "import sys, pathlib; from hsm_pool.node.process_control import users;"
         "users._assign = lambda *_: None; users.expose_paths = lambda _: None;"
         f"users.separate(pathlib.Path(sys.argv[1]), {FIRST_USER_ID}, '', [])"
     )

@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 
 from hsm_pool.cloud.diagnostics.records import Resource, to_lines
-from hsm_pool.common.audit_record import AuditRecord
+from hsm_pool.common.audit.audit_record import AuditRecord
 from hsm_pool.console import permissions
 from hsm_pool.partition.audit import files, query, reopening
 from hsm_pool.partition.audit.history import CheckpointHistory

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from hsm_pool.common.audit_export import PEERS_AFTER
+from hsm_pool.common.audit.audit_export import PEERS_AFTER
 from hsm_pool.errors import CheckpointRefused
 from hsm_pool.partition.audit import files, query
 from hsm_pool.partition.audit.checkpoint import Note, origin, signer_of

@@ -2,7 +2,7 @@
 
 import pytest
 
-from hsm_pool.common import run_tags
+from hsm_pool.common.audit import run_tags
 from hsm_pool.partition.api.rest.audit_fields import http_fields
 from hsm_pool.partition.audit.record import CheckedAccess, Operation, RoleChange
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from hsm_pool.common.audit_export import PEERS_AFTER
+from hsm_pool.common.audit.audit_export import PEERS_AFTER
 from hsm_pool.partition.audit import files, trail
 from hsm_pool.partition.audit.checkpoint import FIRST_PREVIOUS, Checkpoint, CheckpointInvalid
 from hsm_pool.partition.audit.record import Operation

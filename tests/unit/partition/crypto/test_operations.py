@@ -22,8 +22,8 @@ from cryptography.hazmat.primitives.asymmetric import dsa, ec, ed25519, rsa
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from hsm_pool import errors, limits
-from hsm_pool.common import algorithms
-from hsm_pool.common.algorithms import ALGORITHMS, Algorithm, Scheme
+from hsm_pool.common.keys import algorithms
+from hsm_pool.common.keys.algorithms import ALGORITHMS, Algorithm, Scheme
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.partition.core.model import Curve, KeyOperation, KeyType
 from hsm_pool.partition.crypto import operations

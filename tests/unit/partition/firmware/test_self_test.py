@@ -12,7 +12,7 @@ import pytest
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import padding
 
-from hsm_pool.common import algorithms
+from hsm_pool.common.keys import algorithms
 from hsm_pool.partition.crypto import key_transport, operations
 from hsm_pool.partition.payment import crypto as payment_crypto
 from hsm_pool.partition.payment.crypto import pin_blocks, verification_values

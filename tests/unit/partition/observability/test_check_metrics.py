@@ -10,11 +10,11 @@ from types import SimpleNamespace
 import pytest
 from click.testing import CliRunner
 
-from hsm_pool.cli.pool import pool_settings, up_command
-from hsm_pool.client import node_settings
-from hsm_pool.common import metrics_address
-from hsm_pool.common.member_health import MemberHealth
+from hsm_pool.cli.pool.up import pool_settings, up_command
+from hsm_pool.common.health.member_health import MemberHealth
+from hsm_pool.common.network import metrics_address
 from hsm_pool.common.settings import FirmwareSettings
+from hsm_pool.data_directory import node_settings
 from hsm_pool.node.provisioning.layout import NewPool, provision
 from hsm_pool.node.provisioning.pki import POOL_VALIDITY, SHORT_VALIDITY
 from hsm_pool.partition.observability.check_metrics import CheckCollector

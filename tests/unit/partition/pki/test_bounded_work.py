@@ -13,7 +13,7 @@ from types import SimpleNamespace
 import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 
-from hsm_pool.common import jwk
+from hsm_pool.common.keys import jwk
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.crypto import key_generation

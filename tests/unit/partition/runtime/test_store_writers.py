@@ -8,7 +8,7 @@ from unittest import mock
 
 import pytest
 
-from hsm_pool.common.azure_policy.pool_policy import PoolPolicy
+from hsm_pool.common.azure.azure_policy.pool_policy import PoolPolicy
 from hsm_pool.errors import VersionsDiffer
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.deadline import Deadline

@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from hsm_pool.client import node_settings
+from hsm_pool.data_directory import node_settings
 from hsm_pool.errors import BackupJobNotFound, CourierUnavailable
 from hsm_pool.node.provisioning.layout import NewPool, provision
 from hsm_pool.node.provisioning.machines import Machines

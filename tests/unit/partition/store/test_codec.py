@@ -19,8 +19,8 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from hsm_pool.common.azure.secret_properties import SecretProperties
 from hsm_pool.common.secret import SecretBytes
-from hsm_pool.common.secret_properties import SecretProperties
 from hsm_pool.partition.backup import contents
 from hsm_pool.partition.core.certificates import certificate_policy
 from hsm_pool.partition.core.model import (

@@ -9,10 +9,10 @@ from collections.abc import Iterator, Sequence
 import pytest
 
 from hsm_pool import limits
-from hsm_pool.common import inner_channels
-from hsm_pool.common.member_health import MemberHealth
+from hsm_pool.common.health.member_health import MemberHealth
+from hsm_pool.common.network import inner_channels
+from hsm_pool.common.process.threads import NO_THREAD
 from hsm_pool.common.settings import StoreSettings
-from hsm_pool.common.threads import NO_THREAD
 from hsm_pool.partition.store import etcd_client
 from hsm_pool.partition.store.etcd_client import Committed, EtcdClient, EtcdError, Rejected
 from mhsm.etcd.v3 import rpc_pb2, rpc_pb2_grpc

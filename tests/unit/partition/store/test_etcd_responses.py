@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import grpc
 import pytest
 
-from hsm_pool.common import inner_channels
+from hsm_pool.common.network import inner_channels
 from hsm_pool.partition.store import etcd_client
 from hsm_pool.partition.store.etcd_client import Compacted, EtcdClient, EtcdError
 from mhsm.etcd.v3 import rpc_pb2

@@ -20,10 +20,10 @@ from joserfc.jwk import ECKey, RSAKey
 from joserfc.jws import JWSRegistry
 
 from hsm_pool import limits
-from hsm_pool.client.development_client import object_id
+from hsm_pool.cloud.process.server import Issuer, load_or_create_key
 from hsm_pool.common.settings import TokenIssuerSettings, TokenSettings
+from hsm_pool.data_directory.development_client import object_id
 from hsm_pool.errors import KeyNotFound, PartitionStarting, PermissionDenied, Unauthenticated
-from hsm_pool.identity.issuer import Issuer, load_or_create_key
 from hsm_pool.partition.api.rest import vault_errors
 from hsm_pool.partition.api.rest.challenge import Challenge
 from hsm_pool.partition.audit.record import Operation

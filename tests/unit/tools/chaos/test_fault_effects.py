@@ -12,7 +12,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from hsm_pool.node.supervision.processes import state_of
+from hsm_pool.node.process_control.processes import state_of
 from hsm_pool.testing.managed_hsm import Chaos
 from hsm_pool.tools.chaos import Plan, Verdict
 from hsm_pool.tools.chaos.faults import FAULTS, effects

@@ -65,7 +65,7 @@ ORDINARY_USER = 65534
 AS_ORDINARY_USER = """
 import os, sys
 from pathlib import Path
-from hsm_pool.node.supervision.bind_mounts import expose_paths
+from hsm_pool.node.process_control.bind_mounts import expose_paths
 # This checkout and its Python may lie where other users do not get.
 expose_paths(map(Path, (sys.prefix, sys.base_prefix, sys.executable, sys.argv[2])))
 os.setgroups([])

@@ -11,7 +11,7 @@ import pytest
 
 from hsm_pool.client import backups
 from hsm_pool.client.locations import open_location
-from hsm_pool.common.audit_record import AuditRecord
+from hsm_pool.common.audit.audit_record import AuditRecord
 from hsm_pool.errors import PermissionDenied, RoleAssignmentNotFound
 from hsm_pool.partition.core import dispatch
 from hsm_pool.testing.calls import Calls

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from hsm_pool.common import compat_rules
+from hsm_pool.common.azure import compat_rules
 from hsm_pool.partition.api.rest.compat.violations import Violation
 
 _PUBLISHED: Final = (

@@ -8,9 +8,10 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from hsm_pool.common import algorithms, compat_rules
+from hsm_pool.common.azure import compat_rules
+from hsm_pool.common.azure.placeholder_text import contains_placeholder
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.common.placeholder_text import contains_placeholder
+from hsm_pool.common.keys import algorithms
 from hsm_pool.errors import InvalidField, PermissionDenied
 from hsm_pool.partition.api.rest import key_documents
 from hsm_pool.partition.api.rest.call import RestCall

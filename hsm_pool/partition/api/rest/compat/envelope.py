@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from functools import lru_cache
 from typing import Final
 
-from hsm_pool.common import compat_rules
+from hsm_pool.common.azure import compat_rules
 from hsm_pool.partition.api.rest.compat import api_versions
 from hsm_pool.partition.api.rest.compat.violations import Violation
 from hsm_pool.partition.api.rest.vault_hosts import vault_of

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from hsm_pool import limits
-from hsm_pool.common.compat_rules import FINDINGS_PATH, RULES
+from hsm_pool.common.azure.compat_rules import FINDINGS_PATH, RULES
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.api.rest.call import Response, RestCall, Route
 from hsm_pool.partition.audit.record import timestamp

@@ -6,7 +6,7 @@ import copy
 from collections.abc import Iterator
 from dataclasses import replace
 
-from hsm_pool.common import compat_rules, directory_ids, microsoft_applications
+from hsm_pool.common.azure import compat_rules, directory_ids, microsoft_applications
 from hsm_pool.errors import PermissionDenied
 from hsm_pool.partition.api.rest.call import RestCall
 from hsm_pool.partition.api.rest.compat.violations import Violation

@@ -16,7 +16,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from hsm_pool.common import azure_hosts, compat_rules, microsoft_applications
+from hsm_pool.common.azure import azure_hosts, compat_rules, microsoft_applications
 from hsm_pool.errors import MHSMError, PermissionDenied, RequestError
 from hsm_pool.partition.api.rest.call import FIRST_PAGE, OWN_ROUTES, Response, RestCall, Route
 from hsm_pool.partition.api.rest.compat import contents, envelope, grants, vault_resources

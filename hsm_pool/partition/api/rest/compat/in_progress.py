@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from hsm_pool.common import compat_rules
+from hsm_pool.common.azure import compat_rules
 from hsm_pool.errors import DeletedKeyNotFound, MHSMError
 from hsm_pool.partition.api.rest import certificate_documents
 from hsm_pool.partition.api.rest.call import Response, RestCall, Route

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from typing import Final
 
-from hsm_pool.common import compat_rules
+from hsm_pool.common.azure import compat_rules
 from hsm_pool.partition.api.rest import key_documents
 from hsm_pool.partition.api.rest.call import RestCall, Route
 from hsm_pool.partition.api.rest.compat.violations import Violation

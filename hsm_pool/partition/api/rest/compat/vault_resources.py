@@ -6,7 +6,7 @@ import ipaddress
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from hsm_pool.common import compat_rules, firewall
+from hsm_pool.common.azure import compat_rules, firewall
 from hsm_pool.common.guids import GUID
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.partition.api.rest import resource_child_documents

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from hsm_pool.common.compat_rules import CompatRule
+from hsm_pool.common.azure.compat_rules import CompatRule
 from hsm_pool.errors import (
     InvalidField,
     KeyExists,

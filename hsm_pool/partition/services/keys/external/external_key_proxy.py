@@ -21,7 +21,7 @@ from typing import Any, Final, cast
 
 from hsm_pool import limits
 from hsm_pool.common.host_names import Endpoint
-from hsm_pool.common.threads import NO_THREAD, try_start
+from hsm_pool.common.process.threads import NO_THREAD, try_start
 from hsm_pool.errors import ExternalKeyManagerRefused, ExternalKeyManagerUnavailable, Overloaded
 from hsm_pool.partition.deadline import Deadline
 

@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 
 from hsm_pool import limits
 from hsm_pool.common import host_names
-from hsm_pool.common.algorithms import RSA_SIZES_BITS
+from hsm_pool.common.keys.algorithms import RSA_SIZES_BITS
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.common.settings import PartitionSettings
 from hsm_pool.errors import (

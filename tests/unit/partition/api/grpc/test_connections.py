@@ -6,7 +6,7 @@ import threading
 
 import pytest
 
-from hsm_pool.common import open_files
+from hsm_pool.common.process import open_files
 from hsm_pool.partition.api.connection_budget import connection_budget
 from hsm_pool.partition.api.grpc.connections import ListenerConnections, Socket
 from hsm_pool.partition.payment.limits import CONNECTIONS_MAX

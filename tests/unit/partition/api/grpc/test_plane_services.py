@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from hsm_pool import errors
-from hsm_pool.common.disk_reports import DiskReport
+from hsm_pool.common.health.disk_reports import DiskReport
 from hsm_pool.partition.api.grpc import plane_services
 from hsm_pool.partition.api.grpc.enclave_service import EnclaveService
 from hsm_pool.partition.api.grpc.plane_services import NodeService, PeerService

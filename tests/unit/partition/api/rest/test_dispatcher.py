@@ -13,9 +13,9 @@ import pytest
 from joserfc.jwk import ECKey
 
 from hsm_pool import limits
+from hsm_pool.cloud.process.server import Issuer, new_key
 from hsm_pool.common.settings import Identity, TokenIssuerSettings, TokenSettings
 from hsm_pool.errors import BY_REASON, AuditUnavailable, InvalidField, MHSMError
-from hsm_pool.identity.issuer import Issuer, new_key
 from hsm_pool.partition.api.http.messages import HttpRequest
 from hsm_pool.partition.api.rest import errors
 from hsm_pool.partition.api.rest.call import Response, RestCall, Route

@@ -10,7 +10,7 @@ from urllib.parse import quote
 import orjson
 import pytest
 
-from hsm_pool.common.router import Router
+from hsm_pool.common.network.router import Router
 from hsm_pool.errors import InvalidField, StoreUnavailable, VaultExists, VaultNotFound
 from hsm_pool.partition.api.http.messages import HttpRequest
 from hsm_pool.partition.api.rest import errors

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
+from hsm_pool.common.azure.secret_properties import SecretProperties
 from hsm_pool.common.secret import SecretBytes
-from hsm_pool.common.secret_properties import SecretProperties
 from hsm_pool.partition.api.http.messages import HttpRequest
 from hsm_pool.partition.api.rest.call import RestCall
 from hsm_pool.partition.api.rest.secret_routes import SecretRoutes

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from hsm_pool.common import action_patterns
+from hsm_pool.common.azure import action_patterns
 from hsm_pool.errors import PermissionDenied
 from hsm_pool.partition.core import read_sets
 from hsm_pool.partition.core.access import azure_roles, roles

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from hsm_pool.common.resource_ids import ResourceId
+from hsm_pool.common.azure.resource_ids import ResourceId
 from hsm_pool.errors import PartitionStarting, PermissionDenied, VaultNotFound
 from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.access.azure_rbac import ASSIGNMENTS, READ_VAULT, Management, OvertakenByReset

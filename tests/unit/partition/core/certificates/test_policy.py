@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hsm_pool.common.key_kinds import Curve, KeyOperation, KeyType
+from hsm_pool.common.keys.key_kinds import Curve, KeyOperation, KeyType
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.core.certificates import certificate_policy as policies
 

@@ -16,10 +16,10 @@ from cryptography.hazmat.primitives.asymmetric import ec, utils
 from joserfc.jwk import ECKey, RSAKey
 
 from hsm_pool import errors, limits
-from hsm_pool.common.development_authority import ISSUER_PATH
+from hsm_pool.cloud.process.server import Issuer
+from hsm_pool.common.azure.development_authority import ISSUER_PATH
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.common.settings import AttestationAuthority, TokenIssuerSettings
-from hsm_pool.identity.issuer import Issuer
 from hsm_pool.partition.core.commands import RotateKey, UpdateRotationPolicy
 from hsm_pool.partition.core.keys import key_release
 from hsm_pool.partition.core.model import Curve, KeyReleasePolicy, KeyType, RotationPolicy, SealedMaterial

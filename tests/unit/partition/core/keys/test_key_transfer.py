@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from hsm_pool import errors
-from hsm_pool.common import algorithms
+from hsm_pool.common.keys import algorithms
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.partition.core.access.roles import object_scope
 from hsm_pool.partition.core.keys import key_transfer

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from hsm_pool import errors
-from hsm_pool.common import algorithms
+from hsm_pool.common.keys import algorithms
 from hsm_pool.common.settings import AttestationAuthority
 from hsm_pool.partition.api.grpc.convert import RELEASE_FORMAT
 from hsm_pool.partition.core.commands import RotateKey, UpdateRotationPolicy

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from hsm_pool.client import node_settings
+from hsm_pool.data_directory import node_settings
 from tests.unit.partition.audit.logs import provision_pool
 from tests.unit.partition.services.admin.partition import ActivePartition
 from tests.unit.security_domain.helpers import create

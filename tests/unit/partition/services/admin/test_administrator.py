@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from hsm_pool.common.administrator_role import PRINCIPAL
+from hsm_pool.common.azure.administrator_role import PRINCIPAL
 from hsm_pool.errors import NotActivated, PermissionDenied
 from hsm_pool.partition.runtime.status import PartitionState, Status
 from hsm_pool.partition.services.admin.administrator import Administrator

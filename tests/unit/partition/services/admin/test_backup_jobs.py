@@ -8,7 +8,7 @@ from urllib.error import HTTPError
 
 import pytest
 
-from hsm_pool.common import issuer_server
+from hsm_pool.common.network import issuer_server
 from hsm_pool.errors import BackupJobNotFound, CourierMissing, CourierUnavailable, Overloaded, RestoreState
 from hsm_pool.partition.services.admin.backup_jobs import BackupJobs
 

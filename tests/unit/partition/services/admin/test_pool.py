@@ -8,8 +8,8 @@ from unittest.mock import Mock
 import pytest
 
 from hsm_pool import limits
-from hsm_pool.common import cloud_identity
-from hsm_pool.common.azure_policy.pool_policy import WRITER, PoolPolicy
+from hsm_pool.common.azure import cloud_identity
+from hsm_pool.common.azure.azure_policy.pool_policy import WRITER, PoolPolicy
 from hsm_pool.errors import InvalidField, PermissionDenied
 from hsm_pool.partition.attestation.evidence import Attester
 from hsm_pool.partition.services.admin.azure_policy import AzurePolicy

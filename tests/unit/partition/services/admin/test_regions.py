@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from hsm_pool import limits
-from hsm_pool.common.region import LINK_CLIENT, Region
+from hsm_pool.common.azure.region import LINK_CLIENT, Region
 from hsm_pool.errors import InvalidField, PermissionDenied, RegionState
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.core.model import name_of

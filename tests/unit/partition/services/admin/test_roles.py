@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 
 from hsm_pool import limits
-from hsm_pool.common.resource_ids import ResourceId
+from hsm_pool.common.azure.resource_ids import ResourceId
 from hsm_pool.errors import InvalidField, VaultExists, VersionsDiffer
 from hsm_pool.partition.core.access import azure_roles, role_management
 from hsm_pool.partition.core.access.roles import EKM_ADMINISTRATOR

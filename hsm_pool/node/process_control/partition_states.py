@@ -6,7 +6,7 @@ import json
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.common.regular_files import read_own_file
+from hsm_pool.common.files.regular_files import read_own_file
 
 _STATUS_BYTES_MAX: Final = 1024 * 1024
 

@@ -12,16 +12,16 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, TypeVar
 
-from hsm_pool.cloud.directory import issuer_key
 from hsm_pool.cloud.documents import DocumentStore
 from hsm_pool.cloud.messages import ApiError, Request, Response
-from hsm_pool.cloud.principals import OWNERS, Caller
 from hsm_pool.cloud.resource_manager import marks
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
 from hsm_pool.cloud.resource_manager.providers.identity_blocks import system_identity_id
 from hsm_pool.cloud.resource_manager.providers.recorded import companion_ids
+from hsm_pool.cloud.tenant.directory import issuer_key
+from hsm_pool.cloud.tenant.principals import OWNERS, Caller
+from hsm_pool.common.azure.resource_ids import ResourceId
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.common.resource_ids import ResourceId
 
 T = TypeVar("T")
 BASELINE_PATH: Final = ["_mhsm", "baseline"]

@@ -1,0 +1,1 @@
+"""``mhsm up``: its options, its checks, the start and its report."""

@@ -1,0 +1,1 @@
+"""Sends calls: channels, streams, tokens, queues, retries and hedging."""

@@ -1,0 +1,1 @@
+"""Builds the variables and files that direct a user's program to the simulated cloud."""

@@ -1,0 +1,1 @@
+"""Decides where the gateway sends a connection: to a partition, a region or an allowed host."""

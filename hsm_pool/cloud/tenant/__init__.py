@@ -1,0 +1,1 @@
+"""The principals and credentials of the simulated Entra ID tenant."""

@@ -1,0 +1,1 @@
+"""The audit log's records and exports, as their readers see them."""

@@ -1,0 +1,1 @@
+"""The terms in which processes report the health of partitions, disks and etcd members."""

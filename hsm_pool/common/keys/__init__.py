@@ -1,0 +1,1 @@
+"""Key types, algorithms and JSON Web Keys."""

@@ -1,0 +1,1 @@
+"""What the pool's gRPC and HTTP servers and clients share."""

@@ -1,0 +1,1 @@
+"""The command line, environment, imports, threads and limits of a process."""

@@ -1,0 +1,1 @@
+"""The node agent, which runs one partition and its etcd member."""

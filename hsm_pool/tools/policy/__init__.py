@@ -1,0 +1,1 @@
+"""Reports violations of Azure Policy assignments."""
