@@ -32,8 +32,8 @@ from tests.support.running_pool import (
 )
 
 if TYPE_CHECKING:
-    from tests.in_process.pool import InProcessPool
     from tests.support.extended_pool import ExtendedPool
+    from tests.support.in_process.pool import InProcessPool
     from tests.support.second_hsm import SecondHsm
     from tests.support.temporary_data import TemporaryData
 
@@ -62,7 +62,7 @@ hypothesis.settings.load_profile("untimed")
 def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("mhsm")
     group.addoption(
-        "--update-golden", action="store_true", help="rewrite the transcripts in tests/cli/golden"
+        "--update-golden", action="store_true", help="rewrite the transcripts in tests/integration/cli/golden"
     )
     group.addoption("--seed", type=int, default=DEFAULT_SEED, help="seed of all random inputs")
     group.addoption(
@@ -161,7 +161,7 @@ def make_pool(
 @pytest.fixture(scope="module")
 def make_api_pool(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[..., InProcessPool]]:
     """Create in-process pools, which stop with the module. Their log goes to a file in its directory."""
-    from tests.in_process.pool import InProcessPool
+    from tests.support.in_process.pool import InProcessPool
 
     directory = tmp_path_factory.mktemp("api-pools")
     with contextlib.ExitStack() as stack:
@@ -180,7 +180,7 @@ def make_api_pool(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable
 
 @pytest.fixture(scope="module")
 def api_pool(make_api_pool: Callable[..., InProcessPool], officers: list[TestOfficer]) -> InProcessPool:
-    """An active in-process pool (quorum 2 of 3) for tests of API behavior; see ``tests.in_process``."""
+    """An active in-process pool (quorum 2 of 3) for API tests; see ``tests.support.in_process``."""
     pool = make_api_pool()
     pool.activate(officers, 2)
     return pool

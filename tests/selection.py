@@ -254,7 +254,7 @@ def _pools_of(item: pytest.Item) -> int:
 def _recorded_seconds(config: pytest.Config) -> Counter[str]:
     """Return the durations of this tier's groups, from lines that ``--slowest`` printed."""
     tier = next(filter(config.getoption, _TIERS), "--rest").removeprefix("--")
-    path = config.rootpath / "tests/durations" / f"{tier}.txt"
+    path = config.rootpath / "tests/support/durations" / f"{tier}.txt"
     seconds: Counter[str] = Counter()
     if path.exists():
         for line in path.read_text().splitlines():

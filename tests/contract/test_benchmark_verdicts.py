@@ -10,7 +10,7 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from tests.in_process.pool import InProcessPool
+from tests.support.in_process.pool import InProcessPool
 
 
 @pytest.fixture(autouse=True)

@@ -9,7 +9,7 @@ import pytest
 
 from hsm_pool import limits
 from hsm_pool.partition.core.model import stored_bytes
-from tests.in_process.pool import InProcessPool
+from tests.support.in_process.pool import InProcessPool
 from tests.support.running_pool import ROOT
 
 

@@ -97,7 +97,7 @@ def test_shards_divide_the_full_run_and_keep_modules_whole(run):
 
 def test_shards_are_balanced_by_recorded_duration(run, tmp_path):
     seconds = {"a": 10, "b": 20, "c": 60, "d": 30}
-    record = tmp_path / "tests/durations/full.txt"
+    record = tmp_path / "tests/support/durations/full.txt"
     record.parent.mkdir(parents=True)
     record.write_text("".join(f"{seconds[name]:6} s  tests/test_{name}.py\n" for name in seconds))
     modules = {f"test_{name}.py": "def test_it(): pass" for name in "abcde"}

@@ -614,7 +614,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/core/access/roles.py",
         "    return named_actions(record.data_actions) - named_actions(record.not_data_actions)\n",
         "    return named_actions(record.data_actions)\n",
-        ("tests/model/test_pool_machine.py::test_a_pool_answers_as_the_reference",),
+        ("tests/simulation/model/test_pool_machine.py::test_a_pool_answers_as_the_reference",),
     ),
     Mutant(
         "an invalid signature is reported as valid",
@@ -721,7 +721,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "if True:",
         (
             (
-                "tests/unit/node/supervision/test_admission_watch.py"
+                "tests/unit/node/node_agent/test_admission_watch.py"
                 "::test_an_admission_whose_member_has_run_is_not_applied_again"
             ),
         ),

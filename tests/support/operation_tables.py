@@ -12,7 +12,7 @@ _OVER_REST_ONLY = (
     "/mhsm.events.v1.",
 )
 _OPTIONAL = "/mhsm.payment.v1."
-"""Served only with --payment; tests/payment checks who may call them."""
+"""Served only with --payment; tests/integration/payment checks who may call them."""
 _OVER_GRPC = {m: rule for m, rule in OPERATIONS.items() if not m.startswith((*_OVER_REST_ONLY, _OPTIONAL))}
 """The operations that every pool serves over gRPC."""
 PERMISSIONS = {method: rule.callers for method, rule in _OVER_GRPC.items()}

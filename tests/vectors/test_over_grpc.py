@@ -20,8 +20,8 @@ from hsm_pool.common.keys.key_kinds import KeyOperation, KeyType
 from hsm_pool.errors import InvalidField
 from hsm_pool.limits import VERSIONS_PER_KEY_MAX
 from mhsm.crypto.v1 import crypto_pb2
-from tests.in_process.pool import InProcessPool
 from tests.selection import full_only
+from tests.support.in_process.pool import InProcessPool
 from tests.vectors.cases import Case, Key, Outcome, sample
 from tests.vectors.checks import check, receiving_operations
 from tests.vectors.known_answers import known_answers, unsupported_private_keys

@@ -2,7 +2,7 @@
 
 Tags, subjects, principals and file names come from other users. Printed raw, they could move the cursor,
 reorder a line or add a table row. Commands therefore pass each line separately: a newline inside a line is
-data, and is escaped. tests/cli/test_terminal.py fails if a command prints in any other way.
+data, and is escaped. tests/integration/cli/test_terminal.py fails if a command prints in any other way.
 """
 
 from __future__ import annotations

@@ -8,7 +8,8 @@ would break durability (guarantee G1). The rule has three kinds of evidence:
 - On three machines, the other partitions store the record's counter, which exposes an older copy of the disk.
 - The other etcd members know whether a member ID was ever used.
 
-"Lost disks" in docs/development/store.md lists the transitions, and tests/model/disks explores them.
+"Lost disks" in docs/development/store.md lists the transitions.
+tests/simulation/model/disks explores them.
 """
 
 from __future__ import annotations

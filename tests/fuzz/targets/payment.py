@@ -7,8 +7,8 @@ from hsm_pool.partition.payment.crypto.key_blocks import Protection
 from hsm_pool.partition.payment.crypto.keys import Attributes, Key
 from hsm_pool.partition.payment.error_codes import Rejected
 from tests.fuzz.target import Parser, Target
-from tests.payment.hsm import MemoryHsm
-from tests.payment.requests import valid_requests
+from tests.integration.payment.hsm import MemoryHsm
+from tests.integration.payment.requests import valid_requests
 
 _HSM = MemoryHsm()
 _ZONE = Protection(tdes(bytes(range(16))), "B")

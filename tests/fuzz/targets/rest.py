@@ -17,7 +17,7 @@ from hsm_pool.errors import InternalError, MHSMError
 from hsm_pool.partition.api.http.messages import HttpRequest
 from tests.fuzz.rest_requests import REQUESTS, UNIQUE, Request, prepare
 from tests.fuzz.target import Parser, Target
-from tests.in_process.pool import InProcessPool
+from tests.support.in_process.pool import InProcessPool
 from tests.support.running_pool import make_officers, until
 
 _REQUESTS_PER_NAME = 90

@@ -228,7 +228,7 @@ def test_a_client_with_health_check_load_balancing_connects(
 def test_every_mhsm_service_is_covered() -> None:
     """A service added in a new proto file must be covered here.
 
-    etcd's services are excluded. So is PaymentService, which this pool lacks; tests/payment covers it.
+    etcd's services are excluded. So is PaymentService, which this pool lacks; payment covers it.
     """
     declared = {
         f"mhsm.{path.parent.parent.name}.{path.parent.name}.{name}"

@@ -19,7 +19,6 @@ from hsm_pool.errors import InvalidField, PermissionDenied
 from hsm_pool.partition.api.rest import testing_routes
 from hsm_pool.partition.services.pipeline.operations import OPERATIONS
 from hsm_pool.partition.store.peers import Peers
-from tests.in_process.pool import InProcessPool
 from tests.support.azure_rbac import (
     ASSIGNMENTS,
     CONTRIBUTOR,
@@ -35,6 +34,7 @@ from tests.support.azure_rbac import (
     new_group,
     vault_in,
 )
+from tests.support.in_process.pool import InProcessPool
 from tests.support.rest_client import Reply, token_of
 from tests.support.role_tables import GUIDS
 from tests.support.running_pool import mhsm

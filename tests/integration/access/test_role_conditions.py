@@ -11,7 +11,7 @@ import pytest
 from hsm_pool.cli.common.failures import failure_of
 from hsm_pool.errors import InvalidField, PermissionDenied, RoleAssignmentExists, VersionsDiffer
 from hsm_pool.partition.core.access.vault_access import VAULT_ADMINISTRATOR
-from tests.in_process.pool import InProcessPool
+from tests.support.in_process.pool import InProcessPool
 from tests.support.rest_client import Reply, RestClient
 from tests.support.running_pool import mhsm
 from tests.support.vault_client import VaultClient, body_of

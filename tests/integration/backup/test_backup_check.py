@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.in_process.pool import InProcessPool
+from tests.support.in_process.pool import InProcessPool
 from tests.support.running_pool import mhsm
 
 pytestmark = pytest.mark.slow

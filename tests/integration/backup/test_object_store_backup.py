@@ -17,8 +17,8 @@ from hsm_pool.cli.common.exit_codes import UNREACHABLE
 from hsm_pool.client.locations import open_location
 from hsm_pool.errors import KeyExists
 from mhsm.keys.v1 import keys_pb2
-from tests.in_process.pool import InProcessPool
 from tests.support import object_stores
+from tests.support.in_process.pool import InProcessPool
 from tests.support.object_stores import ObjectStore
 
 pytestmark = [

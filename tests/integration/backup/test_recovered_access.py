@@ -18,7 +18,7 @@ from hsm_pool.data_directory.development_client import object_id
 from hsm_pool.errors import CeremonyState
 from hsm_pool.partition.core.model import PrincipalRecord, VaultRecord, principal_name
 from hsm_pool.tools.development import development_officers
-from tests.in_process.pool import InProcessPool
+from tests.support.in_process.pool import InProcessPool
 from tests.support.running_pool import TestOfficer
 
 pytestmark = pytest.mark.slow

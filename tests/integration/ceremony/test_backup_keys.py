@@ -15,7 +15,7 @@ from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import BackupRefused, CeremonyState
 from hsm_pool.partition.backup import bundle
 from security_domain.encoding import canonical
-from tests.in_process.regions import InProcessRegions
+from tests.support.in_process.regions import InProcessRegions
 from tests.support.running_pool import mhsm
 
 pytestmark = pytest.mark.slow

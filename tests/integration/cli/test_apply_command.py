@@ -15,8 +15,8 @@ from click.testing import CliRunner, Result
 from hsm_pool import seed
 from hsm_pool.cli.main import mhsm
 from hsm_pool.cli.pool import apply_command
-from tests.in_process.pool import InProcessPool
 from tests.support import running_pool
+from tests.support.in_process.pool import InProcessPool
 
 pytestmark = pytest.mark.slow
 

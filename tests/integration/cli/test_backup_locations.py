@@ -11,7 +11,7 @@ from hsm_pool.cli.main import mhsm
 from hsm_pool.client import backups
 from hsm_pool.client.locations import open_location
 from hsm_pool.errors import InvalidField
-from tests.in_process.pool import InProcessPool
+from tests.support.in_process.pool import InProcessPool
 
 
 def test_check_and_restore_name_the_cause(

@@ -11,7 +11,7 @@ import sys
 
 import pytest
 
-from tests.in_process.pool import InProcessPool
+from tests.support.in_process.pool import InProcessPool
 from tests.support.running_pool import ROOT
 
 PORTABLE = [

@@ -14,7 +14,7 @@ from dotenv import dotenv_values
 from hsm_pool.cli.main import mhsm
 from hsm_pool.cli.pool.programs import env_commands
 from hsm_pool.cli.pool.programs.dotenv_format import dotenv_line
-from tests.in_process.pool import InProcessPool
+from tests.support.in_process.pool import InProcessPool
 
 
 def env(pool: InProcessPool, *options: str) -> Result:

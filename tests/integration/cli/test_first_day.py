@@ -23,7 +23,7 @@ from hsm_pool.node.process_control.process_facts import supervisor_process_id
 from hsm_pool.status import inspection
 from tests.support.interrupted_command import start_module
 from tests.support.running_pool import mhsm, until
-from tests.unit.node.supervision.running_agent import write_fake_etcd
+from tests.unit.node.node_agent.running_agent import write_fake_etcd
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.timeout(600)]
 

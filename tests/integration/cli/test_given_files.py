@@ -15,7 +15,7 @@ from hsm_pool.cli.main import mhsm
 from hsm_pool.client import jwk, key_material
 from hsm_pool.common.keys.key_kinds import KeyOperation
 from security_domain import key_files
-from tests.cli import user_files
+from tests.integration.cli import user_files
 
 
 def thumbprint(directory: Path, first: str) -> str:

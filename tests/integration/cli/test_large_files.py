@@ -20,7 +20,7 @@ from hsm_pool.cli.main import mhsm
 from hsm_pool.client.connection import NoConnection, load_connection
 from hsm_pool.errors import FirmwareRefused
 from hsm_pool.tools.firmware_repository import load_key
-from tests.in_process.pool import InProcessPool
+from tests.support.in_process.pool import InProcessPool
 
 _LARGE_BYTES = 320 * 1024 * 1024
 """More than the largest limit, which is that of an etcd package."""

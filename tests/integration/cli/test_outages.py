@@ -14,8 +14,8 @@ import pytest
 from fabric_controller.cli import cli as fabric_group
 from hsm_pool.cli.main import mhsm as mhsm_group
 from mhsm.enclave.v1 import enclave_pb2
-from tests.cli import outage_table
-from tests.cli.outage_table import Step
+from tests.integration.cli import outage_table
+from tests.integration.cli.outage_table import Step
 from tests.selection import full_only
 from tests.support import forked_cli
 from tests.support.fabric_access import drain_now, mhsm_fabric, retry_fabric_command
@@ -40,7 +40,7 @@ def test_every_command_is_in_the_table() -> None:
         for group, names in groups.items()
         for name in names.split(", ")
     }
-    assert commands - run == not_run, "update tests/cli/outage_table.py"
+    assert commands - run == not_run, "update tests/integration/cli/outage_table.py"
 
 
 def _await_others(pool: RunningPool, down: int, state: str) -> None:

@@ -15,8 +15,8 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from mhsm.keys.v1 import keys_pb2
 from security_domain import key_files
 from security_domain.officers import save_private_key
-from tests.cli import user_files
-from tests.in_process.pool import InProcessPool
+from tests.integration.cli import user_files
+from tests.support.in_process.pool import InProcessPool
 from tests.support.running_pool import TestOfficer, mhsm
 
 pytestmark = pytest.mark.slow

@@ -14,7 +14,7 @@ from click.testing import CliRunner, Result
 from hsm_pool.cli.main import mhsm
 from hsm_pool.client.errors import CallIndefinite
 from hsm_pool.client.pool import Pool
-from tests.in_process.pool import InProcessPool
+from tests.support.in_process.pool import InProcessPool
 
 SECRETS_OFFICER = "b86a8fe4-44ce-4948-aee5-eccb2c155cd7"
 

@@ -18,7 +18,7 @@ from hsm_pool.cli.main import main
 from hsm_pool.cli.pool import status_command
 from hsm_pool.common.audit.audit_record import AuditRecord
 from hsm_pool.status.rows import PartitionStatus
-from tests.in_process.pool import InProcessPool
+from tests.support.in_process.pool import InProcessPool
 from tests.support.running_pool import ROOT
 
 CONTROLS = "\x1b\r\x9b\x85\x7f\u202e\u2066\u2028\u2029"

@@ -18,7 +18,7 @@ from fabric_controller.cli import cli as mhsm_fabric
 from hsm_pool.cli.common import exit_codes
 from hsm_pool.cli.main import mhsm
 from hsm_pool.cli.pool.status_command import COLUMNS
-from tests.cli.transcripts import GOLDEN, RULES, Mismatch, Scenario, normalised, parse
+from tests.integration.cli.transcripts import GOLDEN, RULES, Mismatch, Scenario, normalised, parse
 from tests.support.running_pool import ROOT
 
 HEAD = "82888efbf76704b9"

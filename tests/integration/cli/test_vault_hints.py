@@ -15,7 +15,7 @@ from hsm_pool.cli.pool.programs import run_report
 from hsm_pool.client.connection import load_connection
 from hsm_pool.common.audit import run_tags
 from hsm_pool.node.cloud.firewall_files import FirewallFiles
-from tests.in_process.pool import InProcessPool
+from tests.support.in_process.pool import InProcessPool
 from tests.support.rest_client import RestClient
 from tests.support.running_pool import TestOfficer
 from tests.support.running_pool import mhsm as mhsm_process

@@ -286,7 +286,7 @@ def difference(transcript: Path, block: Block, actual: list[str]) -> str:
     """Return the diff for a mismatch, with the command that accepts the new output."""
     lines = difflib.unified_diff(block.expected, actual, "golden", "actual", lineterm="", n=100)
     name = transcript.relative_to(ROOT) if transcript.is_relative_to(ROOT) else transcript
-    again = f"pytest tests/cli/test_transcripts.py -k {transcript.stem} --update-golden"
+    again = f"pytest tests/integration/cli/test_transcripts.py -k {transcript.stem} --update-golden"
     return "\n".join(
         [
             f"{name}:{block.number}: $ {block.command}",

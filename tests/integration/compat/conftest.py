@@ -10,7 +10,7 @@ import pytest
 
 from hsm_pool import limits
 from hsm_pool.partition.services.compat import compatibility
-from tests.in_process.pool import InProcessPool
+from tests.support.in_process.pool import InProcessPool
 from tests.support.running_pool import SECONDS_MIN, TestOfficer
 
 if TYPE_CHECKING:

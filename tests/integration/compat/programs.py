@@ -37,8 +37,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 
 from hsm_pool.client.pool import Pool
 from security_domain.encoding import encode
-from tests.in_process.pool import InProcessPool
 from tests.support import transfer_blobs
+from tests.support.in_process.pool import InProcessPool
 from tests.support.released_keys import policy as release_policy
 
 VALUE = "correct-horse-battery"

@@ -15,9 +15,9 @@ from pathlib import Path
 from playwright.sync_api import Page, expect
 
 from hsm_pool.errors import MHSMError
-from tests.console import sample_data, served
-from tests.console.chromium import chromium, new_page
-from tests.console.sample_data import READER, VAULT
+from tests.integration.console import sample_data, served
+from tests.integration.console.chromium import chromium, new_page
+from tests.integration.console.sample_data import READER, VAULT
 from tests.support.running_pool import ROOT, RunningPool, make_officers
 
 _VIEWPORTS = {"light": (1280, "light"), "dark": (1280, "dark"), "narrow": (360, "light")}

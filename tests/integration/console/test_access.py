@@ -13,8 +13,8 @@ from hsm_pool.console import app, sessions
 from hsm_pool.console.clients import Clients
 from hsm_pool.console.command import console as command
 from hsm_pool.console.sessions import Sessions, TooManyFailures
-from tests.console import served
-from tests.console.served import SECONDS, Visitor, commands_in, text_of
+from tests.integration.console import served
+from tests.integration.console.served import SECONDS, Visitor, commands_in, text_of
 
 SECRET = "correct horse battery"
 ACTION = "/actions/key/delete?name=k"

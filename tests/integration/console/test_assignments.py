@@ -9,8 +9,8 @@ import pytest
 
 from hsm_pool.console.clients import Clients
 from hsm_pool.node.cloud.firewall_files import FirewallFiles
-from tests.console import served
-from tests.console.served import Visitor
+from tests.integration.console import served
+from tests.integration.console.served import Visitor
 from tests.support.azure_rbac import (
     CONTRIBUTOR,
     OWNER,

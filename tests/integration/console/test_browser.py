@@ -7,9 +7,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.console import sample_data, served
-from tests.console.chromium import chromium, new_page, serious_findings
-from tests.console.sample_data import READER, VAULT
+from tests.integration.console import sample_data, served
+from tests.integration.console.chromium import chromium, new_page, serious_findings
+from tests.integration.console.sample_data import READER, VAULT
 from tests.support.installed_package import InstalledPackage
 from tests.support.running_pool import mhsm, until
 

@@ -9,9 +9,9 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from hsm_pool.console.clients import Clients
-from tests.console import sample_data, served
-from tests.console.chromium import chromium, new_page, serious_findings
-from tests.console.sample_data import VAULT
+from tests.integration.console import sample_data, served
+from tests.integration.console.chromium import chromium, new_page, serious_findings
+from tests.integration.console.sample_data import VAULT
 
 pytestmark = [pytest.mark.full, pytest.mark.needs("browser")]
 

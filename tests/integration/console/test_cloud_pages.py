@@ -11,8 +11,8 @@ import pytest
 import requests
 
 from hsm_pool.console.clients import Clients
-from tests.console import served
-from tests.console.served import Visitor, inputs_of, text_of
+from tests.integration.console import served
+from tests.integration.console.served import Visitor, inputs_of, text_of
 from tests.support.azure_rbac import ASSIGNMENTS, DEFINITIONS, OWNER
 from tests.support.gateway_client import MANAGEMENT, GatewayClient
 from tests.support.vault_client import body_of

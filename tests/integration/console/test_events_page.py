@@ -12,7 +12,7 @@ import pytest
 from hsm_pool.cloud.routing import routes
 from hsm_pool.console.clients import Clients
 from hsm_pool.node.provisioning import ports
-from tests.console import served
+from tests.integration.console import served
 from tests.support.gateway_client import GatewayClient
 from tests.support.running_pool import until
 from tests.support.vault_client import body_of

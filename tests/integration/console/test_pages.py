@@ -32,9 +32,9 @@ from hsm_pool.partition.services.compat import compatibility
 from mhsm.compat.v1.compat_pb2 import ListFindingsResponse
 from security_domain import container
 from security_domain.officers import certificate_pem, save_private_key
-from tests.console import sample_data, served
-from tests.console.sample_data import READER, VAULT
-from tests.console.served import Visitor, commands_in, inputs_of, text_of
+from tests.integration.console import sample_data, served
+from tests.integration.console.sample_data import READER, VAULT
+from tests.integration.console.served import Visitor, commands_in, inputs_of, text_of
 from tests.support.rest_client import RestClient, token_of
 from tests.support.running_pool import SECONDS_MIN, until
 from tests.support.vault_client import VaultClient, body_of

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 import pytest
 
 from hsm_pool.client import tokens
-from tests.console import served
-from tests.console.served import Visitor, commands_in, text_of
+from tests.integration.console import served
+from tests.integration.console.served import Visitor, commands_in, text_of
 from tests.support.running_pool import until
 
 pytestmark = [pytest.mark.pool, pytest.mark.shared_pool("ceremonies", with_full=False)]

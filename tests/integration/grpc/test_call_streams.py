@@ -36,7 +36,7 @@ from hsm_pool.partition.services.pipeline.authorization import Caller
 from hsm_pool.partition.services.pipeline.operations import Kind
 from hsm_pool.partition.services.pipeline.pipeline import RequestPipeline
 from mhsm.crypto.v1 import crypto_pb2
-from tests.in_process.pool import InProcessPool
+from tests.support.in_process.pool import InProcessPool
 from tests.support.running_pool import TestOfficer, until
 
 DIGEST = bytes(32)

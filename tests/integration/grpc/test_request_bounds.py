@@ -16,7 +16,7 @@ from mhsm.certificates.v1 import certificates_pb2
 from mhsm.keys.v1 import keys_pb2
 from mhsm.vaults.v1 import vaults_pb2
 from tests.fuzz.rest_requests import REQUESTS, VAULT, prepare
-from tests.in_process.pool import InProcessPool
+from tests.support.in_process.pool import InProcessPool
 from tests.support.rest_client import RestClient
 
 

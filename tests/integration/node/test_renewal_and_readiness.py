@@ -13,7 +13,7 @@ from hsm_pool.client.errors import PoolUnreachable
 from hsm_pool.node import readiness
 from hsm_pool.node.provisioning.pki import Authority
 from hsm_pool.partition.core.access.roles import CRYPTO_USER
-from tests.in_process.pool import InProcessPool
+from tests.support.in_process.pool import InProcessPool
 from tests.support.running_pool import TestOfficer, until
 
 pytestmark = pytest.mark.slow

@@ -15,7 +15,7 @@ from hsm_pool.errors import KeyNotFound
 from hsm_pool.partition.services.vaults.diagnostics import read_page
 from hsm_pool.testing.calls import Calls
 from hsm_pool.tools.access_report.logs import Logs
-from tests.console import served
+from tests.integration.console import served
 from tests.support.audit_damage import DAMAGE
 from tests.support.rest_client import RestClient
 

@@ -17,8 +17,8 @@ import pytest
 from hsm_pool import limits
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import AvailabilityError, MHSMError
-from tests.expensive_inputs.requests import RestInput, grpc_inputs, rest_inputs
 from tests.fuzz.rest_requests import prepare
+from tests.support.expensive_inputs.requests import RestInput, grpc_inputs, rest_inputs
 from tests.support.rest_client import RestClient
 from tests.support.retries import report_retry
 from tests.support.running_pool import RunningPool

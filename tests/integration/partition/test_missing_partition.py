@@ -21,7 +21,7 @@ from hsm_pool.client.locations import open_location
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import RestoreState
 from hsm_pool.partition.audit import files
-from tests.in_process.pool import InProcessPool
+from tests.support.in_process.pool import InProcessPool
 from tests.support.running_pool import until
 
 pytestmark = pytest.mark.usefixtures("no_hedging")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from hsm_pool.partition.payment.crypto import dukpt, emv
 from hsm_pool.partition.payment.crypto.ciphers import tdes
-from tests.payment.hsm import ACCOUNT, PAN, TABLE, Hsm, iso_0
+from tests.integration.payment.hsm import ACCOUNT, PAN, TABLE, Hsm, iso_0
 
 PIN = "739518264073"
 """Long enough not to occur in a log or in memory by chance."""

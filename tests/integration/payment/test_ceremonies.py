@@ -16,8 +16,8 @@ from hsm_pool.partition.payment.lmks import State
 from mhsm.payment.v1 import payment_pb2 as pb
 from mhsm.payment.v1.stored_pb2 import StoredActivity, StoredLmks
 from security_domain.container import OfficerEntry
-from tests.payment.hsm import variant_key
-from tests.payment.requests import KEYS
+from tests.integration.payment.hsm import variant_key
+from tests.integration.payment.requests import KEYS
 
 
 class Pool:

@@ -16,8 +16,8 @@ from hsm_pool.partition.payment.crypto.keys import Attributes, Key
 from hsm_pool.partition.payment.handlers.dispatch import HANDLERS
 from hsm_pool.partition.payment.lmks import KeyBlockLmk, VariantLmk
 from hsm_pool.partition.payment.protocol.commands import COMMANDS
-from tests.payment.hsm import ACCOUNT, PAN, TABLE, MemoryHsm, iso_0, raw, variant_key
-from tests.payment.requests import KEYS, KSN, valid_requests
+from tests.integration.payment.hsm import ACCOUNT, PAN, TABLE, MemoryHsm, iso_0, raw, variant_key
+from tests.integration.payment.requests import KEYS, KSN, valid_requests
 
 PIN_KEY = tdes(bytes.fromhex(KEYS["P0"]))
 BLOCK = iso_0(PIN_KEY, "1234")

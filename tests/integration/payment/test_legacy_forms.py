@@ -8,8 +8,8 @@ from hsm_pool.cli.payment.send_command import explain
 from hsm_pool.partition.payment.crypto import dukpt, variants
 from hsm_pool.partition.payment.crypto.ciphers import Algorithm, tdes, to_hex, with_odd_parity, xor
 from hsm_pool.partition.payment.crypto.keys import Attributes, Key
-from tests.payment.hsm import ACCOUNT, PAN, MemoryHsm, iso_0, variant_key
-from tests.payment.requests import KEYS, KSN
+from tests.integration.payment.hsm import ACCOUNT, PAN, MemoryHsm, iso_0, variant_key
+from tests.integration.payment.requests import KEYS, KSN
 
 h = bytes.fromhex
 TEST_KEY = "0123456789ABCDEFFEDCBA9876543210"

@@ -29,9 +29,9 @@ from hsm_pool.partition.payment.lmks import KeyBlockLmk
 from hsm_pool.tools.chaos.checkers import secrets
 from mhsm.payment.v1 import payment_pb2 as pb
 from security_domain.officers import load_private_key
-from tests.payment import vectors
-from tests.payment.hsm import ACCOUNT, ACTIVITIES, PAN, Hsm, iso_0
-from tests.payment.requests import KEYS, PIN, valid_requests
+from tests.integration.payment import vectors
+from tests.integration.payment.hsm import ACCOUNT, ACTIVITIES, PAN, Hsm, iso_0
+from tests.integration.payment.requests import KEYS, PIN, valid_requests
 from tests.support.process_memory import read_memory, scan_process
 from tests.support.retries import report_retry
 from tests.support.running_pool import ROOT, TestOfficer, mhsm, until

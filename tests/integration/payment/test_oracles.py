@@ -6,8 +6,8 @@ import random
 
 import pytest
 
-from tests.payment.hsm import MemoryHsm
-from tests.payment.vectors import packed
+from tests.integration.payment.hsm import MemoryHsm
+from tests.integration.payment.vectors import packed
 
 pytestmark = pytest.mark.filterwarnings("ignore::cryptography.utils.CryptographyDeprecationWarning")
 TABLE = "9876543210123456"

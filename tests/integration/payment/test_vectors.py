@@ -15,8 +15,8 @@ from hsm_pool.partition.payment.crypto.pin_blocks import Format, account_digits
 from hsm_pool.partition.payment.protocol import messages
 from hsm_pool.partition.payment.protocol.commands import COMMANDS
 from hsm_pool.partition.payment.protocol.fields import Malformed
-from tests.payment import vectors
-from tests.payment.hsm import MemoryHsm
+from tests.integration.payment import vectors
+from tests.integration.payment.hsm import MemoryHsm
 from tests.vectors.vector_files import cavp_records, vector_file
 
 h = bytes.fromhex

@@ -15,7 +15,7 @@ from hsm_pool.partition.payment.crypto.ciphers import Algorithm, CipherKey, aes,
 from hsm_pool.partition.payment.crypto.dukpt import Purpose
 from hsm_pool.partition.payment.crypto.key_blocks import Protection
 from hsm_pool.partition.payment.crypto.pin_blocks import Format, account_digits
-from tests.payment.hsm import Hsm, iso_0, raw
+from tests.integration.payment.hsm import Hsm, iso_0, raw
 
 h = bytes.fromhex
 ZPK = "0123456789ABCDEFFEDCBA9876543210"

@@ -14,7 +14,7 @@ import pytest
 from hsm_pool.client.aio import AsyncPool
 from hsm_pool.cloud.region_controls import Regions
 from hsm_pool.console.clients import Clients
-from tests.console import served
+from tests.integration.console import served
 from tests.support import light_plugin
 from tests.support.extended_pool import REGION
 from tests.support.running_pool import ROOT, mhsm

@@ -28,7 +28,7 @@ from hsm_pool.partition.core.regions import catch_up
 from mhsm.keys.v1 import keys_pb2
 from mhsm.region.v1 import region_pb2
 from mhsm.region.v1.region_pb2_grpc import RegionServiceStub
-from tests.in_process.regions import InProcessRegions
+from tests.support.in_process.regions import InProcessRegions
 from tests.support.rest_client import RestClient, token_of
 from tests.support.running_pool import until
 

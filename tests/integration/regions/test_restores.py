@@ -12,8 +12,8 @@ from hsm_pool.client import backups, locations
 from hsm_pool.cloud.messages import Request
 from hsm_pool.errors import BackupRefused, LimitExceeded
 from mhsm.keys.v1 import keys_pb2
-from tests.in_process.regions import InProcessRegions
 from tests.support.endpoint_site import SignedIn
+from tests.support.in_process.regions import InProcessRegions
 from tests.support.states import ignore
 
 pytestmark = pytest.mark.slow

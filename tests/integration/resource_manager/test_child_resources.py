@@ -17,7 +17,7 @@ from hsm_pool.errors import PurgeProtected
 from hsm_pool.node.cloud.local_cloud import request_purge_protection
 from hsm_pool.partition.core.model import POOL
 from hsm_pool.partition.runtime.jobs.housekeeping import Housekeeper
-from tests.in_process.pool import InProcessPool
+from tests.support.in_process.pool import InProcessPool
 from tests.support.rest_client import Reply, RestClient
 from tests.support.running_pool import TestOfficer, until
 

@@ -20,8 +20,8 @@ from hsm_pool.common.azure import event_feed
 from hsm_pool.partition.store.idleness import Idleness
 from hsm_pool.partition.store.peers import Peers
 from hsm_pool.testing.events import Events
-from tests.in_process.pool import InProcessPool
 from tests.support.azure_rbac import CONTRIBUTOR, READER, Principal, new_group, new_name
+from tests.support.in_process.pool import InProcessPool
 from tests.support.rest_client import Reply
 from tests.support.running_pool import mhsm
 from tests.support.vault_client import body_of

@@ -15,7 +15,7 @@ from hsm_pool import limits
 from hsm_pool.partition.core.access.roles import CRYPTO_USER, PREFIX
 from hsm_pool.partition.core.access.vault_access import SECRETS_USER, VAULT_ADMINISTRATOR
 from hsm_pool.partition.store import peers
-from tests.in_process.pool import InProcessPool
+from tests.support.in_process.pool import InProcessPool
 from tests.support.rest_client import Reply, RestClient
 from tests.support.vault_client import body_of
 

@@ -11,7 +11,7 @@ import pytest
 
 from hsm_pool import errors
 from security_domain.encoding import encode
-from tests.in_process.pool import InProcessPool
+from tests.support.in_process.pool import InProcessPool
 from tests.support.rest_session import RestSession, audited_status
 
 pytestmark = pytest.mark.slow

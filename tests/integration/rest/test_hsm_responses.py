@@ -13,7 +13,7 @@ from hsm_pool.common.keys.key_kinds import KeyOperation
 from hsm_pool.partition.store import record_levels
 from hsm_pool.tools.external_key_manager.pool_side import PoolSide
 from security_domain.encoding import encode
-from tests.in_process.pool import InProcessPool
+from tests.support.in_process.pool import InProcessPool
 from tests.support.rest_client import Reply, RestClient
 from tests.support.rest_session import RestSession, audited_status
 from tests.support.role_tables import GUIDS

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from hsm_pool.tools.openapi.document import openapi_document
-from tests.in_process.pool import InProcessPool
+from tests.support.in_process.pool import InProcessPool
 from tests.support.rest_client import RestClient
 from tests.support.running_pool import ROOT, RunningPool
 from tests.support.vault_client import VaultClient

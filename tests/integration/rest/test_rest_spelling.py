@@ -19,9 +19,9 @@ from hsm_pool.partition.api.rest.resource_routes import ResourceRoutes
 from hsm_pool.partition.api.rest.server import all_routes, all_vault_routes
 from hsm_pool.partition.core.access.vault_access import SECRETS_USER
 from security_domain.encoding import encode
-from tests.in_process.pool import InProcessPool
 from tests.integration.rest.rejected_requests import cases
 from tests.integration.rest.rejected_requests.cases import paths, route_id, send
+from tests.support.in_process.pool import InProcessPool
 from tests.support.rest_client import DOWNLOAD, Reply, RestClient, download_body
 from tests.support.rest_session import RestSession
 from tests.support.running_pool import until

@@ -25,7 +25,7 @@ from hsm_pool.node.provisioning.pki import Authority
 from hsm_pool.partition.core.access.vault_access import PERMISSIONS, SECRETS_USER
 from hsm_pool.partition.services.keys.external.external_keys import ExternalKeys
 from security_domain.encoding import decode, encode
-from tests.in_process.pool import InProcessPool
+from tests.support.in_process.pool import InProcessPool
 from tests.support.rest_client import Reply, RestClient, download_body
 from tests.support.vault_client import VaultClient, body_of
 

@@ -15,7 +15,7 @@ from hsm_pool.partition.core.regions import exchange
 from hsm_pool.partition.runtime.peer_broadcast import PeerBroadcast
 from hsm_pool.partition.store import lazy_records
 from hsm_pool.partition.store.sealing import Tampered
-from tests.in_process.regions import InProcessRegions
+from tests.support.in_process.regions import InProcessRegions
 
 pytestmark = pytest.mark.slow
 

@@ -13,8 +13,8 @@ from hsm_pool.errors import KeyNotFound, VersionUnreadable
 from hsm_pool.partition.core.model import version_name
 from hsm_pool.partition.core.objects.ids import ObjectId
 from mhsm.keys.v1 import keys_pb2
-from tests.in_process.regions import InProcessRegions
 from tests.support.codec_bugs import BUGS, faulty_writer
+from tests.support.in_process.regions import InProcessRegions
 from tests.support.rest_client import RestClient
 from tests.support.running_pool import mhsm
 from tests.support.vault_client import VaultClient, body_of

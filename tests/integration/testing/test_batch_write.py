@@ -20,7 +20,7 @@ from hsm_pool.partition.core.access.vault_access import VAULT_ADMINISTRATOR
 from hsm_pool.partition.store.committer import Committer
 from mhsm.audit.v1 import audit_pb2
 from mhsm.batch.v1 import batch_pb2, batch_pb2_grpc
-from tests.in_process.pool import InProcessPool
+from tests.support.in_process.pool import InProcessPool
 from tests.support.running_pool import TestOfficer
 
 

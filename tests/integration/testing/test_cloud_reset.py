@@ -17,7 +17,7 @@ from hsm_pool.cloud.messages import ApiError, Request, Response
 from hsm_pool.cloud.resets import Resets
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
 from hsm_pool.cloud.tenant.principals import Caller
-from tests.in_process.pool import InProcessPool
+from tests.support.in_process.pool import InProcessPool
 from tests.support.rest_client import RestClient, token_of
 from tests.support.running_pool import TestOfficer
 

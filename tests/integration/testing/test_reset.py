@@ -25,7 +25,7 @@ from hsm_pool.partition.core.model import PrincipalRecord
 from hsm_pool.partition.runtime.jobs.scheduled_work import DueWork
 from hsm_pool.partition.services.testing import reset as service
 from mhsm.audit.v1 import audit_pb2
-from tests.in_process.pool import InProcessPool
+from tests.support.in_process.pool import InProcessPool
 from tests.support.rest_client import RestClient
 from tests.support.role_tables import GUIDS
 from tests.support.running_pool import RunningPool, TestOfficer, mhsm, until

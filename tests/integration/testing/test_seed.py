@@ -13,8 +13,8 @@ from hsm_pool.client import audit_calls
 from hsm_pool.data_directory import development_client
 from hsm_pool.errors import PermissionDenied
 from mhsm.audit.v1 import audit_pb2
-from tests.in_process.pool import InProcessPool
 from tests.integration.testing.seeding import changed, write_files
+from tests.support.in_process.pool import InProcessPool
 
 pytestmark = pytest.mark.exhaustive
 

@@ -13,8 +13,8 @@ from hsm_pool.client import calls
 from hsm_pool.client.builders import testing_calls
 from hsm_pool.errors import InvalidField, LimitExceeded, RegionState
 from hsm_pool.partition.api.grpc import convert
-from tests.in_process.regions import InProcessRegions
 from tests.integration.testing.seeding import changed, write_files
+from tests.support.in_process.regions import InProcessRegions
 
 pytestmark = pytest.mark.slow
 

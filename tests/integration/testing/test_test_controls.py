@@ -44,7 +44,7 @@ from hsm_pool.tools.access_report.usage import Usage
 from mhsm.audit.v1 import audit_pb2
 from mhsm.crypto.v1 import crypto_pb2
 from mhsm.testing.v1 import testing_pb2
-from tests.in_process.pool import InProcessPool
+from tests.support.in_process.pool import InProcessPool
 from tests.support.rest_client import RestClient, send, token_of
 from tests.support.role_tables import GUIDS
 from tests.support.running_pool import TestOfficer

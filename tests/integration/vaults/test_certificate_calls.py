@@ -18,7 +18,7 @@ from hsm_pool.client import stubs
 from hsm_pool.client.calls import Call
 from hsm_pool.client.pool import Pool
 from mhsm.certificates.v1 import certificates_pb2
-from tests.in_process.pool import InProcessPool
+from tests.support.in_process.pool import InProcessPool
 
 pytestmark = pytest.mark.slow
 

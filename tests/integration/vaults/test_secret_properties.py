@@ -19,9 +19,9 @@ from hsm_pool.console.clients import Clients
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.core.model import ObjectVersion, SecretPayload
 from hsm_pool.partition.store import codec
-from tests.console import served
-from tests.in_process.pool import InProcessPool
+from tests.integration.console import served
 from tests.support.core_commands import MATERIAL, oid
+from tests.support.in_process.pool import InProcessPool
 from tests.support.rest_client import RestClient
 from tests.support.vault_client import VaultClient
 

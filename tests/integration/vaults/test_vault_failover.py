@@ -17,9 +17,9 @@ from hsm_pool.partition.api.rest.server import all_vault_routes
 from hsm_pool.partition.services.pipeline.operations import audit_name
 from hsm_pool.partition.store.peers import Peers
 from hsm_pool.tools.openapi.document import StubServices
-from tests.in_process.pool import InProcessPool
 from tests.integration.rest.rejected_requests.cases import CASES, VAULT, Context, RouteKey, Valid
 from tests.support.azure_rbac import CONTRIBUTOR, SECRETS_USER, TENANT, Principal, new_group, vault_in
+from tests.support.in_process.pool import InProcessPool
 from tests.support.rest_client import Reply, token_of
 from tests.support.rest_session import API_VERSION, RestSession
 from tests.support.running_pool import CHANNEL_OPTIONS, mhsm

@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from hsm_pool.tools.openapi.vaults import EXCHANGES
-from tests.in_process.pool import InProcessPool
+from tests.support.in_process.pool import InProcessPool
 from tests.support.openapi_validation import check_response
 from tests.support.rest_client import RestClient
 from tests.support.vault_client import VaultClient

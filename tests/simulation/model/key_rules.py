@@ -11,9 +11,17 @@ from hypothesis.stateful import rule
 
 from hsm_pool.client import calls
 from mhsm.keys.v1 import keys_pb2
-from tests.model.pool_adapter import METHOD_OF_OPERATION, as_reference, moment, numbers, operate
-from tests.model.pool_scenario import DAY_MS, SOON, Scenario, callers, optional, partitions, positions
-from tests.model.reference import Policy, ReleaseRule, Version
+from tests.simulation.model.pool_adapter import METHOD_OF_OPERATION, as_reference, moment, numbers, operate
+from tests.simulation.model.pool_scenario import (
+    DAY_MS,
+    SOON,
+    Scenario,
+    callers,
+    optional,
+    partitions,
+    positions,
+)
+from tests.simulation.model.reference import Policy, ReleaseRule, Version
 
 PAST = int(datetime(2020, 1, 1, tzinfo=UTC).timestamp()) * 1000
 FUTURE = int(datetime(2200, 1, 1, tzinfo=UTC).timestamp()) * 1000

@@ -17,7 +17,7 @@ from hsm_pool.errors import MHSMError
 from mhsm.crypto.v1 import crypto_pb2
 from mhsm.keys.v1 import keys_pb2
 from security_domain.encoding import decode, encode
-from tests.model.reference import ReleaseRule, Version
+from tests.simulation.model.reference import ReleaseRule, Version
 from tests.support.released_keys import unwrap_released_key
 from tests.support.role_tables import METHODS
 

@@ -13,8 +13,8 @@ from hypothesis.stateful import RuleBasedStateMachine
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError
 from hsm_pool.tools.chaos.moved_clock import MovedClock
-from tests.model.pool_adapter import ACTIONS, Environments
-from tests.model.reference import Assignment, ReferencePool, Refused
+from tests.simulation.model.pool_adapter import ACTIONS, Environments
+from tests.simulation.model.reference import Assignment, ReferencePool, Refused
 
 UNKNOWN_VERSION = "f" * 32
 UNKNOWN_GUID = "00000000-0000-4000-8000-000000000000"

@@ -7,8 +7,8 @@ import uuid
 from hypothesis import strategies as st
 from hypothesis.stateful import rule
 
-from tests.model.pool_scenario import UNKNOWN_GUID, Scenario, partitions, positions
-from tests.model.reference import Assignment
+from tests.simulation.model.pool_scenario import UNKNOWN_GUID, Scenario, partitions, positions
+from tests.simulation.model.reference import Assignment
 from tests.support.role_tables import ACTIONS, GUIDS
 
 managers = st.sampled_from(["administrator", "administrator", "ann", "bob"])

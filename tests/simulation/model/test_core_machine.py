@@ -49,7 +49,7 @@ from hsm_pool.partition.core.model import (
 )
 from hsm_pool.partition.core.objects import lifecycle, rotation
 from hsm_pool.partition.core.state import Overlay, pool_record
-from tests.model.reference import Policy, ReferencePool, Refused, Version
+from tests.simulation.model.reference import Policy, ReferencePool, Refused, Version
 from tests.support.core_commands import oid, update_command
 from tests.support.states import MutableState
 

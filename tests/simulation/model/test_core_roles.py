@@ -27,7 +27,7 @@ from hsm_pool.partition.core.commands import (
 )
 from hsm_pool.partition.core.model import POOL, PoolRecord, RoleAssignment, RoleDefinitionRecord
 from hsm_pool.partition.core.state import Overlay
-from tests.model.reference import Assignment, ReferencePool, Refused
+from tests.simulation.model.reference import Assignment, ReferencePool, Refused
 from tests.support.role_tables import ACTIONS, GUIDS
 from tests.support.states import MutableState
 

@@ -19,11 +19,11 @@ from hsm_pool.client import calls
 from hsm_pool.errors import KeyNotUsable, MHSMError
 from hsm_pool.tools.chaos.moved_clock import MovedClock, moved_clock
 from mhsm.keys.v1 import keys_pb2
-from tests.model.key_rules import LEVELS, KeyRules, keys, release_rules
-from tests.model.pool_adapter import Environments, moment
-from tests.model.pool_scenario import HOUR_MS, callers, partitions
-from tests.model.reference import Assignment, ReferencePool, ReleaseRule
-from tests.model.role_rules import RoleRules, built_in, principals, scopes
+from tests.simulation.model.key_rules import LEVELS, KeyRules, keys, release_rules
+from tests.simulation.model.pool_adapter import Environments, moment
+from tests.simulation.model.pool_scenario import HOUR_MS, callers, partitions
+from tests.simulation.model.reference import Assignment, ReferencePool, ReleaseRule
+from tests.simulation.model.role_rules import RoleRules, built_in, principals, scopes
 from tests.support.identities import Clients
 from tests.support.role_tables import ALLOWED, GUIDS
 from tests.support.running_pool import RunningPool, TestOfficer, until

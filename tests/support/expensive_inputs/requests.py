@@ -19,8 +19,8 @@ from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.backup import bundle
 from security_domain.encoding import canonical, encode
-from tests.expensive_inputs import certificates
 from tests.fuzz.rest_requests import REQUESTS, VAULT, Request
+from tests.support.expensive_inputs import certificates
 
 _BODY_BYTES = limits.REST_BODY_BYTES_MAX - 4096
 _EMPTY_OBJECTS = [{}] * (_BODY_BYTES // 3)

@@ -1,6 +1,6 @@
 """A pool inside the test process, for tests of API behavior.
 
-The fixture ``api_pool`` (one per module) is an active :class:`~tests.in_process.pool.InProcessPool`;
+The fixture ``api_pool`` (one per module) is an active :class:`~tests.support.in_process.pool.InProcessPool`;
 ``make_api_pool`` creates further ones. The three partitions run the real services, replication, audit log,
 and gRPC and REST listeners. The store is in memory and the clock can be moved. There is no etcd,
 supervisor, node agent, fabric controller or sandbox, so tests of those need the fixture ``pool``.

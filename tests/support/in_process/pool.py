@@ -24,9 +24,9 @@ from hsm_pool.partition.core.model import Record, RecordName, checkpoint_name
 from hsm_pool.partition.server import PartitionServer
 from hsm_pool.partition.store.clock import system_time_ms
 from hsm_pool.pkcs11 import pins
-from tests.in_process import ceremony_child
-from tests.in_process.store import MemoryStore
 from tests.support import forked_cli
+from tests.support.in_process import ceremony_child
+from tests.support.in_process.store import MemoryStore
 from tests.support.running_pool import PoolAccess, until
 
 

@@ -13,7 +13,7 @@ from hsm_pool.common.network import inner_channels
 from hsm_pool.common.settings import Identity
 from hsm_pool.data_directory.pool_files import OWNER_ROOT, PLATFORM_ROOT
 from mhsm.region.v1.region_pb2 import REGION_PHASE_SERVING
-from tests.in_process.pool import InProcessPool
+from tests.support.in_process.pool import InProcessPool
 from tests.support.running_pool import until
 
 

@@ -1,6 +1,6 @@
 """Protocol tests of the CLI against scripted servers: exit codes, messages and files.
 
-The servers are not a real pool (see protocol_server.py); tests/cli runs the commands against one.
+The servers are not a real pool (see protocol_server.py); tests/integration/cli runs the commands against one.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Protocol tests of mhsm key, crypto and role against scripted servers: identity, requests, output.
 
-The servers are not a real pool (see protocol_server.py); tests/cli runs the commands against one.
+The servers are not a real pool (see protocol_server.py); tests/integration/cli runs the commands against one.
 """
 
 from __future__ import annotations

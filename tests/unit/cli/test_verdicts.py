@@ -12,7 +12,7 @@ from hsm_pool.cli.main import mhsm
 from hsm_pool.cli.pool import pool_commands
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import Overloaded
-from tests.in_process.pool import InProcessPool
+from tests.support.in_process.pool import InProcessPool
 
 
 @pytest.mark.parametrize(

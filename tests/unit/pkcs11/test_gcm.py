@@ -20,7 +20,7 @@ from hsm_pool.pkcs11.constants import (
 from hsm_pool.pkcs11.encoding import RequestedMechanism, Space
 from hsm_pool.pkcs11.gcm import decrypt_with_iv, encrypt_with_iv
 from mhsm.crypto.v1.crypto_pb2 import Ciphertext, Plaintext
-from tests.in_process.pool import InProcessPool
+from tests.support.in_process.pool import InProcessPool
 from tests.support.pkcs11_caller import SPACE, TEXT, Caller, returned
 from tests.support.rest_client import RestClient
 from tests.unit.pkcs11.partition_token import PartitionTokens

@@ -19,7 +19,7 @@ from hsm_pool.tools.demo.workload import KeyState, Ledger, Workload
 from hsm_pool.tools.harness import attended_pool
 from hsm_pool.tools.rehearsal import __main__ as rehearsal
 from hsm_pool.tools.rehearsal import keys
-from tests.in_process.pool import InProcessPool
+from tests.support.in_process.pool import InProcessPool
 
 
 def quiet(*_: object) -> None:

@@ -15,7 +15,7 @@ import click
 
 from fabric_controller.cli import cli as fabric_group
 from hsm_pool.cli.main import mhsm as mhsm_group
-from tests.cli import outage_table
+from tests.integration.cli import outage_table
 from tests.upgrade.faults.states import STATES, site_in
 from tests.upgrade.released import Program
 

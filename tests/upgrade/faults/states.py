@@ -14,8 +14,8 @@ from functools import partial
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from tests.cli import outage_table
-from tests.cli.outage_table import Step
+from tests.integration.cli import outage_table
+from tests.integration.cli.outage_table import Step
 from tests.support.loopback_machines import ALL, creation
 from tests.support.running_pool import RunningPool, until
 from tests.upgrade.released import Program

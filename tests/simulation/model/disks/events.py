@@ -11,8 +11,8 @@ from enum import Enum
 from itertools import permutations
 from typing import NamedTuple
 
-from tests.model.disks import cluster as raft
-from tests.model.disks.cluster import ALL, PEERS, Agents, Cluster, Files, Log, Node, put
+from tests.simulation.model.disks import cluster as raft
+from tests.simulation.model.disks.cluster import ALL, PEERS, Agents, Cluster, Files, Log, Node, put
 
 _Age = tuple[int, int]
 _NO_LOG: _Age = (-1, 0)

@@ -7,9 +7,9 @@ from functools import cache
 from typing import NamedTuple
 
 from hsm_pool.node.etcd import disk_rule
-from tests.model.disks import cluster as raft
-from tests.model.disks.cluster import ALL, NOW_MS, Cluster, Node
-from tests.model.disks.events import Events, Undetectable, World
+from tests.simulation.model.disks import cluster as raft
+from tests.simulation.model.disks.cluster import ALL, NOW_MS, Cluster, Node
+from tests.simulation.model.disks.events import Events, Undetectable, World
 
 _STATES_MAX = 5_000_000
 _REPAIR_STEPS_MAX = 6

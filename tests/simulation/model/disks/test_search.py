@@ -8,9 +8,9 @@ import pytest
 
 from hsm_pool.node.etcd import disk_rule
 from hsm_pool.node.etcd.disk_rule import Record, State
-from tests.model.disks.cluster import Agents
-from tests.model.disks.events import Bounds, Events, Undetectable
-from tests.model.disks.search import Violation, explore
+from tests.simulation.model.disks.cluster import Agents
+from tests.simulation.model.disks.events import Bounds, Events, Undetectable
+from tests.simulation.model.disks.search import Violation, explore
 from tests.support.running_pool import ROOT
 
 pytestmark = pytest.mark.slow

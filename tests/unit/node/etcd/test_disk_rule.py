@@ -1,4 +1,4 @@
-"""G1: single transitions of the disk rule. tests/model/disks explores whole histories."""
+"""G1: single transitions of the disk rule. tests/simulation/model/disks explores whole histories."""
 
 from __future__ import annotations
 

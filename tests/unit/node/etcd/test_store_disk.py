@@ -18,7 +18,7 @@ from hsm_pool.node.etcd.disk_rule import Admitted, Membership, MembersResponded,
 from hsm_pool.node.etcd.store_disk import StoreDisk
 from hsm_pool.partition.runtime.peer_disks import PeerDisks
 from tests.support import member_logs
-from tests.unit.node.supervision.node_directory import node
+from tests.unit.node.node_agent.node_directory import node
 
 
 def settings_of(directory: Path) -> NodeSettings:

@@ -14,7 +14,7 @@ from hsm_pool import limits
 from hsm_pool.common.health.etcd_versions import Version
 from hsm_pool.common.settings import StoreMemberSettings
 from hsm_pool.node.etcd.store_member import command, command_of
-from tests.unit.node.supervision.node_directory import node
+from tests.unit.node.node_agent.node_directory import node
 
 HELP_OF_3_7 = """
     advertise-client-urls auth-token auth-token-ttl auto-compaction-mode auto-compaction-retention

@@ -9,7 +9,7 @@ from hsm_pool.node.etcd import store_member
 from hsm_pool.node.etcd.store_disk import StoreDisk
 from hsm_pool.node.node_agent import agent
 from hsm_pool.node.process_control.processes import Child
-from tests.unit.node.supervision.node_directory import node
+from tests.unit.node.node_agent.node_directory import node
 
 SECONDS_MAX = 20.0
 PRINT_SLACK = "cat /proc/self/timerslack_ns"

@@ -19,7 +19,7 @@ from hsm_pool.node.node_agent import partition_admission as admission
 from hsm_pool.node.node_agent.partition_admission import Admission
 from hsm_pool.partition.firmware.slots import Slots
 from tests.support import member_logs
-from tests.unit.node.supervision.node_directory import node
+from tests.unit.node.node_agent.node_directory import node
 
 NEW = Admission(1, 4, done=False)
 

@@ -26,7 +26,7 @@ from hsm_pool.node.node_agent.exit_notice import ExitNotices, incarnation, parti
 from hsm_pool.node.provisioning.layout import ExternalStore, NewPool, provision
 from hsm_pool.partition.store.state_file import StateDirectory
 from mhsm.node.v1 import node_pb2, node_pb2_grpc
-from tests.unit.node.supervision.running_agent import AGENT, SECONDS_MAX, Lines, RunningAgent
+from tests.unit.node.node_agent.running_agent import AGENT, SECONDS_MAX, Lines, RunningAgent
 
 pytestmark = pytest.mark.slow
 

@@ -20,7 +20,7 @@ from hsm_pool.node.provisioning.layout import NewPool, provision
 from hsm_pool.partition.firmware.failures import Failure
 from hsm_pool.partition.firmware.running import running
 from hsm_pool.partition.firmware.slots import INSTALLED, STARTS_MAX, Slots
-from tests.unit.node.supervision.running_agent import SECONDS_MAX, Lines, write_fake_etcd
+from tests.unit.node.node_agent.running_agent import SECONDS_MAX, Lines, write_fake_etcd
 from tests.unit.partition.firmware.publisher import Publisher
 
 pytestmark = pytest.mark.slow

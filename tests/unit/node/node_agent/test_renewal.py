@@ -22,7 +22,7 @@ from hsm_pool.node.provisioning.layout import NewPool, provision
 from hsm_pool.partition.sandbox.confinement import HeldFiles
 from tests.support.kernel import needs_landlock
 from tests.support.running_pool import until
-from tests.unit.node.supervision.running_agent import AGENT, SECONDS_MAX, RunningAgent, write_fake_etcd
+from tests.unit.node.node_agent.running_agent import AGENT, SECONDS_MAX, RunningAgent, write_fake_etcd
 
 pytestmark = pytest.mark.slow
 

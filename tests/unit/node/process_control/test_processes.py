@@ -23,7 +23,7 @@ from hsm_pool.node.process_control.processes import (
 )
 from hsm_pool.node.provisioning.layout import NewPool, provision
 from tests.support.running_pool import until
-from tests.unit.node.supervision.running_agent import (
+from tests.unit.node.node_agent.running_agent import (
     SECONDS_MAX,
     Lines,
     Process,

@@ -21,8 +21,8 @@ from hsm_pool.partition.pki import certificate_files, pfx
 from security_domain import der, key_files, officers, pacing, rsa_keys
 from security_domain.errors import InvalidOfficers, UnreadableFile
 from security_domain.key_derivation import ITERATIONS_MAX
-from tests.expensive_inputs import certificates as expensive
-from tests.expensive_inputs.certificates import LARGE_PRIME, leaf
+from tests.support.expensive_inputs import certificates as expensive
+from tests.support.expensive_inputs.certificates import LARGE_PRIME, leaf
 from tests.unit.partition.pki import crafted
 from tests.unit.partition.pki.crafted import armored, integer, octet_string, oid, sequence
 from tests.unit.partition.pki.sample_keys import key, pkcs8, public_der

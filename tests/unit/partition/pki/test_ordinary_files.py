@@ -18,7 +18,7 @@ from hsm_pool.partition.core.certificates.certificate_policy import PEM, PKCS12,
 from hsm_pool.partition.pki import certificate_files, certificate_reading, certificates
 from hsm_pool.partition.pki.certificate_files import Imported
 from security_domain import key_files
-from tests.in_process.pool import InProcessPool
+from tests.support.in_process.pool import InProcessPool
 from tests.support.rest_client import RestClient
 from tests.support.vault_client import VaultClient, body_of
 from tests.unit.partition.pki import crafted

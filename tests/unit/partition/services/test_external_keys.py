@@ -60,8 +60,8 @@ from hsm_pool.partition.services.pipeline.call import Call, ObjectReference
 from hsm_pool.partition.services.pipeline.mutations import Request
 from hsm_pool.partition.store import codec
 from hsm_pool.tools.external_key_manager.server import ExternalKeyManager, Key
-from tests.expensive_inputs.certificates import diffie_hellman_certificate
 from tests.support.core_commands import create, oid, update_command
+from tests.support.expensive_inputs.certificates import diffie_hellman_certificate
 from tests.support.served import Served, call_of
 from tests.support.states import ReplicaState
 

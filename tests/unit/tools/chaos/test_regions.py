@@ -21,7 +21,7 @@ from hsm_pool.tools.chaos.run import _Run
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
 from hsm_pool.tools.chaos.workloads import regions as workload_module
 from hsm_pool.tools.chaos.workloads.workload import WorkloadContext
-from tests.in_process.regions import InProcessRegions
+from tests.support.in_process.regions import InProcessRegions
 
 ABSENT = ("error", "KEY_NOT_FOUND")
 

@@ -14,7 +14,7 @@ from hsm_pool.partition.core import idempotency
 from hsm_pool.tools.chaos.observations import Findings, Observations
 from hsm_pool.tools.chaos.workloads.workload import WorkloadContext
 from hsm_pool.tools.chaos.workloads.writes import Writes
-from tests.in_process.pool import InProcessPool
+from tests.support.in_process.pool import InProcessPool
 
 
 def findings_of(pool: InProcessPool, seed: int) -> list[str]:
