@@ -3,7 +3,7 @@ site_name: Managed HSM pool simulator
 site_description: A local simulator of Azure Key Vault and Managed HSM
 site_dir: build/site
 use_directory_urls: false # links then also work without a web server
-hooks: [scripts/site_links.py, scripts/site_markdown.py, scripts/site_search.py]
+hooks: [scripts/mkdocs/site_links.py, scripts/mkdocs/site_markdown.py, scripts/mkdocs/site_search.py]
 
 theme:
   name: material

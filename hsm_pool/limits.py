@@ -173,7 +173,7 @@ agent.
 """
 
 CLIENT_CALLS_MAX: Final = 512
-"""Maximum number of concurrent calls that a listener for clients accepts and passes to admission control."""
+"""Maximum number of concurrent calls that a listener for clients accepts and passes to the call queues."""
 
 CLIENT_CALLS_PENDING_MAX: Final = 3_000
 """Maximum number of calls queued inside gRPC for a client listener. gRPC cancels any more without a typed
@@ -235,7 +235,7 @@ DRAIN_GRACE_SECONDS: Final = 0.5
 """How long a partition with health watchers keeps serving after it has reported a drain."""
 
 STREAM_WAIT_SECONDS: Final = 10.0
-"""How long a stream message waits in the admission queue."""
+"""How long a stream message waits in the call queue."""
 
 OPERATIONS_RUNNING_MAX: Final = 4
 """Maximum number of concurrent operations and reads per partition. Kept low because lease renewal shares the
@@ -282,7 +282,7 @@ RSA_KEY_WAIT_SECONDS: Final = 10.0
 """How long a mutation waits for the RSA generator. A 4096-bit key takes about a second."""
 
 QUEUE_SECONDS_MAX: Final = 1.0
-"""How long a call may wait in the admission queue, unless a more specific limit applies. A call never waits
+"""How long a call may wait in the call queue, unless a more specific limit applies. A call never waits
 for more than half of the time left until its deadline.
 """
 

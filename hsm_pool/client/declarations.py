@@ -1,6 +1,6 @@
 """Decorators that declare a call builder as a method of ``Pool`` and ``AsyncPool``.
 
-``scripts/generate-client`` reads the decorators from the source, and copies the builder's name, signature and
+``scripts/generate client`` reads the decorators from the source, and copies the builder's name, signature and
 docstring to both clients and to the reference page. An argument's description comes from the docstring's
 ``Args`` section, or else from ``ARGUMENTS`` in the builder's module, or else from ``ARGUMENTS`` here.
 """

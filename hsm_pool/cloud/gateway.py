@@ -61,7 +61,7 @@ _HTTP_PORT: Final = 80
 _PORT_MAX: Final = 65_535
 _RETRY_SECONDS: Final = 0.05
 _WATCHER_BUFFER_BYTES_MAX: Final = 64 * 1024
-_SPARE_FILES: Final = 64
+_RESERVED_FILES: Final = 64
 
 _log = logs.ProblemLogger()
 
@@ -516,9 +516,9 @@ def _respond(client: asyncio.Transport, status: HTTPStatus, message: str) -> Non
 
 def _tunnels_max() -> int:
     """Raise the process's open file limit, and return how many CONNECT tunnels fit in the new limit."""
-    others = limits.GATEWAY_PENDING_MAX + limits.GATEWAY_WATCHERS_MAX + _SPARE_FILES
+    others = limits.GATEWAY_PENDING_MAX + limits.GATEWAY_WATCHERS_MAX + _RESERVED_FILES
     files = open_files.raise_limit()
-    return min(limits.GATEWAY_TUNNELS_MAX, max(_SPARE_FILES, (files - others) // 2))
+    return min(limits.GATEWAY_TUNNELS_MAX, max(_RESERVED_FILES, (files - others) // 2))
 
 
 async def _serve(listeners: dict[socket.socket, Callable[[], asyncio.Protocol]]) -> None:

@@ -9,6 +9,6 @@
 - ``etcd/`` finds, installs and runs etcd.
 - ``cloud/`` runs the gateway, further Managed HSMs and regions. Only it imports the simulated Azure cloud.
 
-The entry points are ``supervisor`` (all processes of a machine), ``__main__`` (one node agent), ``template``
+The entry points are ``supervisor`` (all processes of a machine), ``__main__`` (one node agent), ``preloader``
 (a supervisor whose children are forks) and ``readiness`` (a probe).
 """

@@ -15,7 +15,7 @@ from hsm_pool.common import settings as settings_module
 from hsm_pool.common.process import open_files
 from hsm_pool.common.settings import NodeSettings, PartitionSettings
 from hsm_pool.node.etcd import store_member
-from hsm_pool.node.forking import spares
+from hsm_pool.node.forking import idle_forks
 from hsm_pool.node.node_agent import agent
 from hsm_pool.node.process_control import processes
 from hsm_pool.node.process_control.ownership import NodeUsers
@@ -43,9 +43,9 @@ def main() -> int:
     hardening.filter_system_calls(system_calls.NODE_AGENT)
     partition = settings_module.load(PartitionSettings, Path(settings.partition_settings_file))
     held = confinement.confine_agent(settings, partition)
-    spare = spares.fork()  # inside the sandbox, and before the agent reads its key or starts a thread
+    idle_fork = idle_forks.fork()  # inside the sandbox, and before the agent reads its key or starts a thread
     other_members = partition.store.endpoints[1:]
-    agent.run(settings, lambda: agent.partition_command(settings), users, held, other_members, spare)
+    agent.run(settings, lambda: agent.partition_command(settings), users, held, other_members, idle_fork)
     return 0
 
 

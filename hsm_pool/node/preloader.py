@@ -1,4 +1,4 @@
-"""Imports the pool's code, forks spares, and then becomes the supervisor.
+"""Imports the pool's code, creates idle forks, and then becomes the supervisor.
 
 Its standard input is a launch channel. It starts with the children's minimal environment, and reads the
 supervisor's, which may contain secrets, only after the forks.
@@ -19,7 +19,7 @@ from typing import Final
 
 from hsm_pool.common import logs
 from hsm_pool.limits import PARTITIONS
-from hsm_pool.node.forking import launch, process_setup, spares
+from hsm_pool.node.forking import idle_forks, launch, process_setup
 from hsm_pool.node.forking.loaded_code import LoadedCode
 
 _MODULES: Final = (
@@ -28,8 +28,8 @@ _MODULES: Final = (
     "hsm_pool.partition.__main__",
     "hsm_pool.partition.attestation.signing_key",
 )
-_SPARES: Final = PARTITIONS + 1
-"""For the node agents and the cloud process. Each agent forks its partition's spare inside its sandbox."""
+_IDLE_FORKS: Final = PARTITIONS + 1
+"""For the node agents and the cloud process. Each agent creates its partition's idle fork in its sandbox."""
 
 _log = logs.ProblemLogger()
 
@@ -59,10 +59,10 @@ def main() -> int:
         os.dup2(null.fileno(), 0)
     failure = ""
     try:
-        spares.enable(_load())
+        idle_forks.enable(_load())
     except Exception as error:  # noqa: BLE001 - an import can raise anything
         failure = f"{type(error).__name__}: {error}"
-    forks = [spare for _ in range(_SPARES) if (spare := spares.fork())]
+    forks = [idle_fork for _ in range(_IDLE_FORKS) if (idle_fork := idle_forks.fork())]
 
     with socket.socket(fileno=channel_number) as channel:
         request, descriptors = launch.receive(channel)
@@ -73,8 +73,8 @@ def main() -> int:
         failure = str(error)
     if failure:
         _log.warning("using a new interpreter", name="supervisor", reason=failure)
-        for spare in forks:
-            spare.discard()
+        for idle_fork in forks:
+            idle_fork.discard()
         os.execv(request.command[0], list(request.command))  # noqa: S606
 
     from hsm_pool.node.supervisor import __main__ as supervisor

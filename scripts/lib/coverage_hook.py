@@ -28,7 +28,7 @@ _MEASURED = (
     r"exec\(eval\(sys\.stdin\.readline",  # a worker of pytest-xdist
     r"multiprocessing\.forkserver",  # tests/support/forked_cli.py
 )
-_TEMPLATE = "hsm_pool.node.template"
+_PRELOADER = "hsm_pool.node.preloader"
 _SANDBOXED = r" -m (hsm_pool\.partition|hsm_pool\.node) --settings "
 
 
@@ -78,13 +78,13 @@ def _start(command: str) -> None:
 
 
 def _start_in_fork(event: str, arguments: tuple[object, ...]) -> None:
-    if event == "cpython.run_module" and arguments != (_TEMPLATE,):
+    if event == "cpython.run_module" and arguments != (_PRELOADER,):
         _start(" ".join(sys.orig_argv))
 
 
 _command = " ".join(sys.orig_argv)
 if re.search("|".join(_MEASURED), _command) and importlib.util.find_spec("coverage"):
-    if _TEMPLATE in sys.orig_argv:  # each fork has its own data directory
+    if _PRELOADER in sys.orig_argv:  # each fork has its own data directory
         sys.addaudithook(_start_in_fork)
     else:
         _start(_command)

@@ -14,7 +14,7 @@ from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.structure.files import File, Files, InclusionLevel
 from mkdocs.structure.pages import Page
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 DOCS = ROOT / "docs"
 _CODE_OR_LINK = re.compile(r"(?ms)^(`{3,}).*?^\1|(?<=\]\()(?P<path>[\w./-]+)(?=[#)])")
 _SOURCE_SUFFIXES = {".bicep", ".cs", ".go", ".hcl", ".ini", ".java", ".js", ".py", ".sh", ".tf", ".yaml"}

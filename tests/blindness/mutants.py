@@ -134,8 +134,10 @@ def _run_check(tree: Path, check: tuple[str, ...]) -> subprocess.CompletedProces
 
 def _copy(directory: Path) -> Path:
     tree = copy_tree(directory / "tree")
-    (tree / "scripts").mkdir()
-    (tree / "scripts" / "generate-proto").write_bytes((ROOT / "scripts" / "generate-proto").read_bytes())
+    (tree / "scripts/generators").mkdir(parents=True)
+    (tree / "scripts/generators/generate-proto").write_bytes(
+        (ROOT / "scripts/generators/generate-proto").read_bytes()
+    )
     (tree / ".programs").symlink_to(ROOT / ".programs")
     return tree
 
@@ -147,7 +149,7 @@ def _mutate(tree: Path, mutant: Mutant) -> None:
         raise AssertionError(f"{mutant.file} no longer contains the mutant's source text")
     file.write_text(text.replace(mutant.old, mutant.new))
     if mutant.file.startswith("proto/"):
-        command = [sys.executable, "scripts/generate-proto"]
+        command = [sys.executable, "scripts/generators/generate-proto"]
         subprocess.run(command, cwd=tree, capture_output=True, check=True, timeout=_CHECK_SECONDS)
 
 

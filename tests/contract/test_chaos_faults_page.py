@@ -6,5 +6,5 @@ from tests.support.running_pool import ROOT
 
 
 def test_the_page_is_up_to_date():
-    script = runpy.run_path(str(ROOT / "scripts" / "generate-chaos-faults"))
+    script = runpy.run_path(str(ROOT / "scripts/generators/generate-chaos-faults"))
     assert script["PAGE"].read_text() == script["page"](), "run scripts/generate chaos-faults"

@@ -8,8 +8,8 @@ from tests.support.running_pool import ROOT
 
 
 def test_the_cli_reference_is_up_to_date() -> None:
-    script = runpy.run_path(str(ROOT / "scripts" / "generate-cli-reference"))
+    script = runpy.run_path(str(ROOT / "scripts/generators/generate-cli-reference"))
     page = script["TARGET"].read_text(encoding="utf-8")
     assert page.splitlines() == script["render"]().splitlines(), (
-        "docs/reference/cli.md is out of date: run .venv/bin/python scripts/generate-cli-reference"
+        "docs/reference/cli.md is out of date: run scripts/generate cli-reference"
     )

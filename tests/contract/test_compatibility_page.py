@@ -8,5 +8,5 @@ from tests.support.running_pool import ROOT
 
 
 def test_the_page_matches_the_rules() -> None:
-    script = runpy.run_path(str(ROOT / "scripts" / "generate-compatibility-page"))
-    assert script["PAGE"].read_text() == script["page"](), "run scripts/generate-compatibility-page"
+    script = runpy.run_path(str(ROOT / "scripts/generators/generate-compatibility-page"))
+    assert script["PAGE"].read_text() == script["page"](), "run scripts/generate compatibility-page"

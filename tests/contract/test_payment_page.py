@@ -8,7 +8,7 @@ from tests.support.running_pool import ROOT
 
 
 def test_the_host_command_reference_is_up_to_date() -> None:
-    script = runpy.run_path(str(ROOT / "scripts" / "generate-payment-reference"))
+    script = runpy.run_path(str(ROOT / "scripts/generators/generate-payment-reference"))
     assert script["TARGET"].read_text().splitlines() == script["render"]().splitlines(), (
-        "docs/reference/payment-commands.md is out of date: run scripts/generate-payment-reference"
+        "docs/reference/payment-commands.md is out of date: run scripts/generate payment-reference"
     )

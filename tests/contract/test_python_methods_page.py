@@ -15,7 +15,7 @@ from hsm_pool.client.fields import PoolOptions
 from hsm_pool.client.pool import Pool
 from tests.support.running_pool import ROOT
 
-GENERATOR = str(ROOT / "scripts/generate-client")
+GENERATOR = str(ROOT / "scripts/generators/generate-client")
 
 
 @pytest.mark.needs("test")

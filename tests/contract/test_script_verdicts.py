@@ -40,7 +40,7 @@ def write_program(path: Path, body: str) -> None:
         ("check", "ruff check", 7),
         ("check", "mypy", 7),
         ("check", "lint-imports", 7),
-        ("check", "python scripts/lint-proto", 7),
+        ("check", "python scripts/dev/lint-proto", 7),
         ("check", "mkdocs", 7),
         ("test --quick", "nothing", 0),
         ("test --quick", "mkdocs", 7),
@@ -64,13 +64,14 @@ def test_a_failed_step_fails_its_script(tmp_path: Path, script: str, failing: st
     for name in (
         "check",
         "test",
-        "test_tier.sh",
+        "lib/test_tier.sh",
         "generate",
-        "generate-client",
+        "generators/generate-client",
         "coverage",
-        "coverage_hook.py",
+        "lib/coverage_hook.py",
     ):
-        shutil.copy(SCRIPTS / name, tmp_path / "scripts")
+        (tmp_path / "scripts" / name).parent.mkdir(exist_ok=True)
+        shutil.copy(SCRIPTS / name, tmp_path / "scripts" / name)
     name, *arguments = script.split()
     done = subprocess.run([tmp_path / "scripts" / name, *arguments], capture_output=True, check=False)
     assert done.returncode == exit_code, done.stderr
@@ -102,7 +103,8 @@ def test_ci_runs_both_halves_and_fails_if_either_fails(
         f'shift 4; echo "$@"; case "$1" in --basic) exit {basic};; esac; exit {rest}',
     )
     (tmp_path / ".ci").mkdir()
-    for name in (".ci/run", "scripts/test", "scripts/test_tier.sh"):
+    (tmp_path / "scripts/lib").mkdir()
+    for name in (".ci/run", "scripts/test", "scripts/lib/test_tier.sh"):
         shutil.copy(ROOT / name, tmp_path / name)
     done = subprocess.run(
         [tmp_path / ".ci/run", *arguments.split()], capture_output=True, text=True, check=False
@@ -121,7 +123,7 @@ def test_ci_runs_both_halves_and_fails_if_either_fails(
 def test_a_try_script_remembers_a_failed_command_or_wrong_output(
     tmp_path: Path, steps: str, failed: str
 ) -> None:
-    command = ["bash", "-euc", f'source "$0"; {steps}; echo "$failed"', SCRIPTS / "try_steps.sh"]
+    command = ["bash", "-euc", f'source "$0"; {steps}; echo "$failed"', SCRIPTS / "lib/try_steps.sh"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=True)
     assert done.stdout.splitlines()[-1] == failed
 
@@ -206,7 +208,7 @@ def test_lint_proto_finds_changed_missing_and_extra_files(tmp_path: Path) -> Non
     for name in ("old/same.py", "new/same.py", "old/changed.pyi", "old/extra.py", "new/missing.py"):
         write_program(tmp_path / name, "")
     write_program(tmp_path / "new/changed.pyi", "changed")
-    differences = runpy.run_path(str(SCRIPTS / "lint-proto"))["differences"]
+    differences = runpy.run_path(str(SCRIPTS / "dev/lint-proto"))["differences"]
     assert differences(tmp_path / "old", tmp_path / "new") == ["changed.pyi", "extra.py", "missing.py"]
 
 

@@ -15,26 +15,30 @@ from tests.support.running_pool import ROOT
 
 SCRIPTS = ROOT / "scripts"
 RELEASED = """
-    azure-suites benchmark check check-container check-pkcs11 console-screenshots demo fetch-newest-etcd fuzz
-    generate-cli-reference generate-client generate-compatibility-page generate-payment-reference
-    generate-chaos-faults generate-policy-reference
-    generate-proto prove-blind rehearse-recovery run-examples sample-text security-domain-download
+    azure-suites benchmark check check-container check-pkcs11 demo fuzz make-officers mhsm offline prove-blind
+    rehearse-recovery run-examples security-domain-download security-domain-submit-share
     security-domain-upload setup test try-az try-payment-clients try-pkcs11
 """
+GENERATORS = [f"generators/{path.name}" for path in SCRIPTS.glob("generators/generate-*")]
 
 
 def test_the_scripts_that_releases_documented_can_be_run() -> None:
     assert [name for name in RELEASED.split() if not os.access(SCRIPTS / name, os.X_OK)] == []
 
 
+def test_the_generators_and_development_tools_can_be_run() -> None:
+    names = [*GENERATORS, "dev/console-screenshots", "dev/fetch-newest-etcd", "dev/sample-text"]
+    assert [name for name in names if not os.access(SCRIPTS / name, os.X_OK)] == []
+
+
 @pytest.fixture
 def run(tmp_path: Path):
     """Run an entry point in a checkout whose other scripts only print their name and arguments."""
-    for directory in ("scripts", ".venv/bin"):
+    for directory in ("scripts/generators", ".venv/bin"):
         (tmp_path / directory).mkdir(parents=True)
     (tmp_path / ".venv/bin/python").symlink_to("/bin/sh")
-    for name in RELEASED.split():
-        (tmp_path / "scripts" / name).write_text(f'#!/bin/sh\necho {name} "$@"\n')
+    for name in (*RELEASED.split(), *GENERATORS):
+        (tmp_path / "scripts" / name).write_text(f'#!/bin/sh\necho {Path(name).name} "$@"\n')
         (tmp_path / "scripts" / name).chmod(0o755)
 
     def run(name: str, *arguments: str) -> subprocess.CompletedProcess[str]:
@@ -47,7 +51,7 @@ def run(tmp_path: Path):
 def test_generate_runs_every_generator_or_the_named_ones(run) -> None:
     setup, *generators = run("generate").stdout.splitlines()
     assert (setup, generators[0]) == ("setup test", "generate-proto")
-    assert sorted(generators) == sorted(path.name for path in SCRIPTS.glob("generate-*"))
+    assert sorted(generators) == sorted(path.name for path in SCRIPTS.glob("generators/generate-*"))
     assert run("generate", "client").stdout == "setup test\ngenerate-client\n"
 
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from hsm_pool.partition.audit.log import AuditLog
-from hsm_pool.partition.services.pipeline.admission import CallQueues
 from hsm_pool.partition.services.pipeline.error_translation import to_typed_error
+from hsm_pool.partition.services.pipeline.load_shedding import CallQueues
 from hsm_pool.partition.services.pipeline.pipeline import RequestPipeline
 
 

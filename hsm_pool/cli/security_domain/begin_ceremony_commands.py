@@ -95,8 +95,8 @@ def plan(certificate_files: tuple[Path, ...], required: int, as_json: bool) -> N
     The command shows each officer's fingerprint and how many officers' keys may be lost. It needs no pool.
     """
     holders = new_officers(certificate_files, required)
-    spare = len(holders) - required
-    warnings = [] if spare else ["every officer is needed: one lost key loses the security domain"]
+    may_be_lost = len(holders) - required
+    warnings = [] if may_be_lost else ["every officer is needed: one lost key loses the security domain"]
     for path, officer in zip(certificate_files, holders, strict=True):
         expires = x509.load_der_x509_certificate(officer.certificate_der).not_valid_after_utc
         if expires < datetime.now(UTC):
@@ -122,13 +122,13 @@ def plan(certificate_files: tuple[Path, ...], required: int, as_json: bool) -> N
             f"  {row['words']}",
         )
     ]
-    lines.append(f"any {required} of {len(holders)} open the security domain; {spare} may be lost")
+    lines.append(f"any {required} of {len(holders)} open the security domain; {may_be_lost} may be lost")
     lines.append(
         "the file holds only ciphertext, and takes effect only after its officers submit their shares"
     )
     lines += [f"warning: {warning}" for warning in warnings]
     report(
-        {"officers": rows, "required": required, "may_be_lost": spare, "warnings": warnings},
+        {"officers": rows, "required": required, "may_be_lost": may_be_lost, "warnings": warnings},
         as_json=as_json,
         text=lines,
         next_steps="each officer checks the words of their certificate\nfor a new pool:\n"

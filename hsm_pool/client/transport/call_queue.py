@@ -43,7 +43,7 @@ IN_FLIGHT_MAX: Final = {
     "long calls": 8,
 }
 """The limits for a target that is alone. Its vault gets about an eighth more, and all vaults together a
-quarter more. That still fits the admission queue of one partition, which may get all of a client's calls.
+quarter more. That still fits the call queue of one partition, which may get all of a client's calls.
 """
 _STREAMED_CALLS_MAX: Final = limits.PARTITIONS * (limits.OPERATIONS_PAUSED_MAX + 1)
 """A partition defers a slow streamed call to a worker. With more calls, one target would occupy them all."""
@@ -92,7 +92,7 @@ class CallQueue:
         self.is_closed = False
         self._target_max = in_flight_max
         eighth = max(1, in_flight_max // 8)
-        self._spare = max(1, eighth - 1)
+        self._headroom = max(1, eighth - 1)
         """A target gets its whole limit while its vault has more free slots than this."""
         self._limits = {
             "retries": min(RETRYING_CALLS_MAX, in_flight_max - in_flight_max // 4),
@@ -200,7 +200,7 @@ class CallQueue:
             return len(gate.holders) < FAILING_CALLS_MAX
         vault = self._gates.get(("vault", key[1]))
         free = self._limits["vault"] - (len(vault.holders) if vault else 0)
-        share = self._target_max * min(free - 1, self._spare) // self._spare
+        share = self._target_max * min(free - 1, self._headroom) // self._headroom
         # The last slot is only for a target's first call. That always passes, and its end admits the next.
         return len(gate.holders) < max(1, share)
 

@@ -16,7 +16,7 @@ from hsm_pool.cloud.resource_manager.authorization import Permissions
 from hsm_pool.cloud.resource_manager.compat import Compatibility
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
 from hsm_pool.cloud.resource_manager.locks import Locks
-from hsm_pool.cloud.resource_manager.policy import admission, assignments
+from hsm_pool.cloud.resource_manager.policy import assignments, enforcement
 from hsm_pool.cloud.resource_manager.provider import (
     Access,
     ArmCall,
@@ -56,7 +56,7 @@ class Engine:
         self.compat = compat
         self._sync_policy = sync_policy
         self._locks = Locks(documents)
-        self._admission = admission.Admission(documents)
+        self._policy_enforcer = enforcement.PolicyEnforcer(documents)
         self._guard = ScopeGuard()
         self._types = {
             kind.name.lower(): kind for provider in (*providers, self._locks) for kind in provider.types()
@@ -128,7 +128,7 @@ class Engine:
         return call, target
 
     def check_policy(self, call: ArmCall) -> None:
-        self._admission.check(call, self._type_of(call.id), report=False)
+        self._policy_enforcer.check(call, self._type_of(call.id), report=False)
 
     def find(self, call: ArmCall) -> Document | None:
         find = self._type_of(call.id).find
@@ -150,7 +150,7 @@ class Engine:
     def _run(self, kind: ResourceType, handle: Handler, call: ArmCall) -> Response:
         action = f"{call.id.type}/{_VERBS.get(call.request.method, 'read')}"
         request_rules.check(call, action, Directory(self._documents))
-        self._admission.check(call, kind, report=True)
+        self._policy_enforcer.check(call, kind, report=True)
         return handle(call)
 
     def _type_of(self, target: ResourceId) -> ResourceType:

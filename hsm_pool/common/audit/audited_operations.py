@@ -1,6 +1,6 @@
 """The properties of each operation in the audit log, by its ``operationName``.
 
-Readers of the log look an operation up here, and never interpret its name. The permissions and admission
+Readers of the log look an operation up here, and never interpret its name. The permissions and call
 queue of each method are in ``hsm_pool.partition.services.pipeline.operations``.
 """
 

@@ -3,7 +3,7 @@
 By default, a REST request that breaks a rule succeeds, and the violation is recorded. In strict mode, the
 request gets the response that Azure would send. The checks are in ``partition/api/rest/compat``, or
 in the cloud process, which uses ``cloud/resource_manager/compat.py``.
-``scripts/generate-compatibility-page`` writes this table to docs/reference/compatibility-rules.md.
+``scripts/generators/generate-compatibility-page`` writes this table to docs/reference/compatibility-rules.md.
 """
 
 from __future__ import annotations

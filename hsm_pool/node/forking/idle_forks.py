@@ -1,4 +1,4 @@
-"""Spares: forks that have the pool's code but none of its secrets, and that wait for a command to run."""
+"""Idle forks have the pool's code but none of its secrets, and wait for a command to run."""
 
 from __future__ import annotations
 
@@ -25,10 +25,10 @@ _RESPONSE_SECONDS: Final = 10.0
 _POLL_SECONDS: Final = 0.005
 
 _loaded: LoadedCode | None = None
-"""Set in a template, and inherited by its forks. It is global because imported modules are."""
+"""Set in a preloader, and inherited by its forks. It is global because imported modules are."""
 
 
-class Spare:
+class IdleFork:
     """The parent's handle, with the methods of ``subprocess.Popen`` that Child uses. Not thread-safe."""
 
     def __init__(self, process_id: int, channel: int) -> None:
@@ -39,7 +39,7 @@ class Spare:
         self._channel = channel
 
     def run(self, request: Launch, descriptors: Mapping[int, int], *, pipe_output: bool) -> None:
-        """Make the spare run a command. If this raises OSError, call :meth:`discard`."""
+        """Make the idle fork run a command. If this raises OSError, call :meth:`discard`."""
         if not interpreter.module_and_arguments(request.command):  # such as a firmware image's command
             raise OSError("the command does not run a module of the installed package")
         with socket.socket(fileno=os.dup(self._channel)) as channel:
@@ -55,11 +55,11 @@ class Spare:
             channel.settimeout(_RESPONSE_SECONDS)
             response = channel.recv(_RESPONSE_BYTES_MAX)
         if response != _READY:
-            raise OSError(response.decode(errors="replace") or "the spare process has exited")
+            raise OSError(response.decode(errors="replace") or "the idle fork has exited")
         os.close(self._channel)
 
     def discard(self) -> None:
-        """Remove a spare that runs no command."""
+        """Remove an idle fork that runs no command."""
         self.kill()
         self.wait()
         os.close(self._channel)
@@ -93,18 +93,18 @@ class Spare:
 
 
 def enable(loaded: LoadedCode) -> None:
-    """Let this process and its forks create spares. Call it after the last import."""
+    """Let this process and its forks create idle forks. Call it after the last import."""
     global _loaded
     loaded.record_imports()
     _loaded = loaded
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if it was inherited as ignored, waitpid would fail
 
 
-def fork() -> Spare | None:
-    """Create a spare. Return None if spares are not enabled, or this process cannot fork safely.
+def fork() -> IdleFork | None:
+    """Create an idle fork. Return None if idle forks are not enabled, or this process cannot fork safely.
 
     Call this before reading a secret or installing a signal handler. Do not call it in a ``with`` or ``try``
-    block: the spare exits by raising SystemExit through the caller.
+    block: the idle fork exits by raising SystemExit through the caller.
     """
     if _loaded is None:
         return None
@@ -119,12 +119,12 @@ def fork() -> Spare | None:
         return None
     if process_id == 0:
         parent_end.close()
-        _run_spare(child_end, parent_id, parent, _loaded)
+        _run_idle_fork(child_end, parent_id, parent, _loaded)
     child_end.close()
-    return Spare(process_id, parent_end.detach())
+    return IdleFork(process_id, parent_end.detach())
 
 
-def _run_spare(channel: socket.socket, parent_id: int, parent: Path, loaded: LoadedCode) -> NoReturn:
+def _run_idle_fork(channel: socket.socket, parent_id: int, parent: Path, loaded: LoadedCode) -> NoReturn:
     with channel:
         try:
             process_setup.die_with_parent(parent_id)

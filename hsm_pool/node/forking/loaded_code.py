@@ -1,4 +1,4 @@
-"""Detects that a new interpreter would not load the code that a template has loaded."""
+"""Detects that a new interpreter would not load the code that a preloader has loaded."""
 
 from __future__ import annotations
 

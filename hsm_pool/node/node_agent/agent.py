@@ -23,7 +23,7 @@ from hsm_pool.common.settings import REST_SOCKET, NodeSettings, StoreMemberSetti
 from hsm_pool.errors import FirmwareRefused
 from hsm_pool.node.etcd import disk_rule, store_member
 from hsm_pool.node.etcd.store_disk import StoreDisk
-from hsm_pool.node.forking.spares import Spare
+from hsm_pool.node.forking.idle_forks import IdleFork
 from hsm_pool.node.node_agent import partition_admission as admission
 from hsm_pool.node.node_agent.disk_watch import DiskWatch, query_membership
 from hsm_pool.node.node_agent.exit_notice import ExitNotices, incarnation, partition_is_dead
@@ -111,7 +111,7 @@ def run(
     users: NodeUsers | None = None,
     held: HeldFiles | None = None,
     other_members: Sequence[str] = (),
-    spare: Spare | None = None,
+    idle_fork: IdleFork | None = None,
 ) -> None:
     """Start and supervise the node's partition and etcd member. Call this from the main thread.
 
@@ -119,7 +119,7 @@ def run(
 
     ``command`` is called before each start of the partition. ``users`` is None for the current user. ``held``
     has the files that this process's Landlock rules refer to, and is None if it is not confined.
-    ``other_members`` has the client endpoints of the other nodes' etcd members. ``spare`` is for the
+    ``other_members`` has the client endpoints of the other nodes' etcd members. ``idle_fork`` is for the
     partition's first start.
     """
     restart = RestartPolicy(settings, held)
@@ -134,7 +134,7 @@ def run(
         _PARTITION_BACKOFF_SECONDS,
         run_as=users.partition_runs_as if users else None,
         rest_socket=int(inherited) if inherited else None,
-        spare=spare,
+        idle_fork=idle_fork,
     )
     children = [partition]
     member: Child | None = None

@@ -21,7 +21,7 @@ from hsm_pool.common.settings import REST_SOCKET
 from hsm_pool.node.process_control import pidfd
 
 if TYPE_CHECKING:
-    from hsm_pool.node.forking.spares import Spare
+    from hsm_pool.node.forking.idle_forks import IdleFork
 
 HIDDEN = "?"
 """The state of a process that exists, but that /proc does not show.
@@ -152,7 +152,7 @@ class Child:
             REST_SOCKET environment variable.
         descriptors: Other open files that it inherits.
         variables: Additions to its minimal environment.
-        spare: A fork to use instead of a new interpreter, for the first start only.
+        idle_fork: A fork to use instead of a new interpreter, for the first start only.
     """
 
     name: str
@@ -164,8 +164,8 @@ class Child:
     rest_socket: int | None = None
     descriptors: tuple[int, ...] = ()
     variables: Mapping[str, str] = field(default_factory=dict)
-    spare: Spare | None = None
-    process: subprocess.Popen[bytes] | Spare | None = None
+    idle_fork: IdleFork | None = None
+    process: subprocess.Popen[bytes] | IdleFork | None = None
     started_at: float = 0.0
     failures: int = 0
     """The number of consecutive exits that came soon after a start."""
@@ -185,13 +185,13 @@ class Child:
             self._start()
         except OSError as error:
             _log.warning("cannot start process", name=self.name, reason=error.strerror, file=error.filename)
-            self._discard_spare()
+            self._discard_idle_fork()
             self._schedule_restart()
 
     def skip_start(self) -> None:
         """Count a start as failed without attempting it, and schedule a retry."""
         self.started_at = time.monotonic()
-        self._discard_spare()
+        self._discard_idle_fork()
         self._schedule_restart()
 
     def _start(self) -> None:
@@ -202,7 +202,7 @@ class Child:
             environment[REST_SOCKET] = str(self.rest_socket)
             inherited += (self.rest_socket,)
         try:
-            self.process = self._run_in_spare(environment, output, inherited) or subprocess.Popen(
+            self.process = self._run_in_idle_fork(environment, output, inherited) or subprocess.Popen(
                 bound_to_parent(self.command, self.run_as),
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE if self.pipe_output else output,
@@ -215,11 +215,11 @@ class Child:
             if output is not None:
                 os.close(output)
 
-    def _run_in_spare(
+    def _run_in_idle_fork(
         self, environment: dict[str, str], log: int | None, inherited: Sequence[int]
-    ) -> Spare | None:
-        spare = self.spare
-        if spare is None:
+    ) -> IdleFork | None:
+        idle_fork = self.idle_fork
+        if idle_fork is None:
             return None
         from hsm_pool.node.forking.launch import Launch  # needs Linux; mhsm status also runs elsewhere
 
@@ -230,18 +230,18 @@ class Child:
         if log is not None:
             descriptors |= {1: log, 2: log}
         try:
-            spare.run(request, descriptors, pipe_output=self.pipe_output)
+            idle_fork.run(request, descriptors, pipe_output=self.pipe_output)
         except OSError as error:
             _log.warning("using a new interpreter", name=self.name, reason=str(error))
-            self._discard_spare()
+            self._discard_idle_fork()
             return None
-        self.spare = None
-        return spare
+        self.idle_fork = None
+        return idle_fork
 
-    def _discard_spare(self) -> None:
-        if self.spare:
-            self.spare.discard()
-            self.spare = None
+    def _discard_idle_fork(self) -> None:
+        if self.idle_fork:
+            self.idle_fork.discard()
+            self.idle_fork = None
 
     def reap(self) -> bool:
         """Return whether the process has exited since the last call. If it has, schedule its restart."""
@@ -270,7 +270,7 @@ class Child:
 
     def kill(self) -> None:
         """Kill the process. It is then reaped and restarted as after any other failure."""
-        self._discard_spare()
+        self._discard_idle_fork()
         if self.process:
             self.process.kill()
             self.process.wait()
@@ -282,7 +282,7 @@ class Child:
         Its earlier exits are forgotten, so that they do not count against a replacement.
         """
         self.failures = 0
-        self._discard_spare()
+        self._discard_idle_fork()
         if self.process is None:
             return
         self.process.terminate()

@@ -25,7 +25,7 @@ from hsm_pool.common import logs
 from hsm_pool.common.files.atomic_write import remove_durably
 from hsm_pool.data_directory.pool_files import DirectoryRefused, record_version
 from hsm_pool.node.files import inventory
-from hsm_pool.node.forking.spares import Spare
+from hsm_pool.node.forking.idle_forks import IdleFork
 from hsm_pool.node.process_control.processes import SignalPipe, drop_relative_import_paths, rotate_log_if_full
 from hsm_pool.node.provisioning import region_state
 from hsm_pool.node.supervisor import connection_file
@@ -52,10 +52,10 @@ class Supervisor:
         self._files = FileMaintenance(pool.directory)
         self._processes = PoolProcesses(pool, signals, region_stopped=self._must_stop_region())
 
-    def start(self, spares: Sequence[Spare], *, delay_controller: bool) -> None:
+    def start(self, idle_forks: Sequence[IdleFork], *, delay_controller: bool) -> None:
         record_version(self._directory)
         self._files.update_policy_directory()
-        self._processes.start(spares)
+        self._processes.start(idle_forks)
         inventory.record(self._directory)
         if delay_controller and self._processes.controller:
             self._processes.controller.delay()
@@ -130,7 +130,7 @@ def _lock(directory: Path) -> None:
     os.write(lock, str(os.getpid()).encode())
 
 
-def main(spares: Sequence[Spare] = ()) -> int:
+def main(idle_forks: Sequence[IdleFork] = ()) -> int:
     """Run the supervisor, or exit if the pool already has one."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--data-dir", type=Path, required=True)
@@ -142,7 +142,7 @@ def main(spares: Sequence[Spare] = ()) -> int:
         _lock(directory)
         os.umask(0o022)  # private files are created with explicit modes
         supervisor = Supervisor(prepare(directory), SignalPipe())
-        supervisor.start(spares, delay_controller=arguments.delay_controller)
+        supervisor.start(idle_forks, delay_controller=arguments.delay_controller)
     except OSError as error:  # mhsm up shows the last line
         sys.exit(f"supervisor: {error.filename or directory}: {error.strerror}")
     except (ValueError, DirectoryRefused) as error:

@@ -12,7 +12,7 @@ from hsm_pool import limits
 from hsm_pool.common import logs
 from hsm_pool.node.etcd import store_member
 from hsm_pool.node.files import damage
-from hsm_pool.node.forking.spares import Spare
+from hsm_pool.node.forking.idle_forks import IdleFork
 from hsm_pool.node.process_control import users as users_module
 from hsm_pool.node.process_control.bind_mounts import PathNotReachable, refresh_mounts
 from hsm_pool.node.process_control.processes import Child, SignalPipe, is_running, next_wait_seconds
@@ -50,9 +50,9 @@ class PoolProcesses:
         self._selector = selectors.DefaultSelector()
         self._selector.register(signals.reader, selectors.EVENT_READ)
 
-    def start(self, spares: Sequence[Spare]) -> None:
+    def start(self, idle_forks: Sequence[IdleFork]) -> None:
         """Start all children, except the fabric controller and node agents that must wait."""
-        self._assign_spares(spares)
+        self._assign_idle_forks(idle_forks)
         self._order_agents()
         for child in self._children():
             if child.due():
@@ -127,15 +127,15 @@ class PoolProcesses:
         self.region_stopped = False
         self._order_agents()
 
-    def _assign_spares(self, spares: Sequence[Spare]) -> None:
-        """The controller never gets a spare, because it must share no memory with a partition (G5)."""
+    def _assign_idle_forks(self, idle_forks: Sequence[IdleFork]) -> None:
+        """The controller never gets an idle fork, because it must share no memory with a partition (G5)."""
         children = [] if self.region_stopped else [agent.child for agent in self.agents]
         if self.cloud_process:
             children.append(self.cloud_process)
-        for child, spare in zip(children, spares, strict=False):
-            child.spare = spare
-        for spare in spares[len(children) :]:
-            spare.discard()
+        for child, idle_fork in zip(children, idle_forks, strict=False):
+            child.idle_fork = idle_fork
+        for idle_fork in idle_forks[len(children) :]:
+            idle_fork.discard()
 
     def _order_agents(self) -> None:
         if self._pool.partitions[0].store.member_peer_urls:

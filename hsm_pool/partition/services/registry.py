@@ -25,8 +25,8 @@ from hsm_pool.partition.services.keys.key_release import KeyReleases
 from hsm_pool.partition.services.keys.keys import Keys
 from hsm_pool.partition.services.keys.secure_wrap import SecureWraps
 from hsm_pool.partition.services.objects.objects import Objects
-from hsm_pool.partition.services.pipeline.admission import CallQueues
 from hsm_pool.partition.services.pipeline.error_translation import ErrorTranslator
+from hsm_pool.partition.services.pipeline.load_shedding import CallQueues
 from hsm_pool.partition.services.pipeline.pipeline import RequestPipeline
 from hsm_pool.partition.services.pipeline.role_check import RoleCheck
 from hsm_pool.partition.services.testing.clock import ObjectClock

@@ -160,7 +160,7 @@ def _overview(camera: _Camera, pool: RunningPool, seconds: float) -> None:
 
 def main() -> None:
     """Take the screenshots of a temporary pool."""
-    parser = argparse.ArgumentParser(prog="scripts/console-screenshots", description=__doc__)
+    parser = argparse.ArgumentParser(prog="scripts/dev/console-screenshots", description=__doc__)
     parser.add_argument("output", type=Path, help="directory to create")
     parser.add_argument("--seconds", type=float, default=120, help="length of the overview's timeline")
     arguments = parser.parse_args()

@@ -31,8 +31,8 @@ from hsm_pool.partition.api.grpc.identities import TokenIdentities
 from hsm_pool.partition.audit import query
 from hsm_pool.partition.core.access.roles import CRYPTO_USER
 from hsm_pool.partition.observability.metrics import CallMetrics
-from hsm_pool.partition.services.pipeline.admission import CallQueues
 from hsm_pool.partition.services.pipeline.authorization import Caller
+from hsm_pool.partition.services.pipeline.load_shedding import CallQueues
 from hsm_pool.partition.services.pipeline.operations import Kind
 from hsm_pool.partition.services.pipeline.pipeline import RequestPipeline
 from mhsm.crypto.v1 import crypto_pb2

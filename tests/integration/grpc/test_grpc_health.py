@@ -18,7 +18,7 @@ from hsm_pool import limits
 from hsm_pool.client.transport.channels import credentials
 from hsm_pool.errors import InvalidField, KeyNotUsable
 from hsm_pool.partition.services.pipeline import call as call_module
-from hsm_pool.partition.services.pipeline.admission import THREADS
+from hsm_pool.partition.services.pipeline.load_shedding import THREADS
 from mhsm.keys.v1 import keys_pb2, keys_pb2_grpc
 from tests.support.fabric_access import in_process_fabric
 from tests.support.rest_client import token_of

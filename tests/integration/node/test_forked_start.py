@@ -61,7 +61,7 @@ def session_of(leader):
 def open_files(process_id):
     """Return the standard streams, and the other files. The number of connections varies and is omitted."""
     found = set()
-    with suppress(PermissionError):  # the process is not dumpable; test_spares.py compares from inside
+    with suppress(PermissionError):  # the process is not dumpable; test_idle_forks.py compares from inside
         for link in Path(f"/proc/{process_id}/fd").iterdir():
             with suppress(FileNotFoundError):
                 target = re.sub(r"\d{4,}", "N", str(link.readlink()))
@@ -111,8 +111,8 @@ def test_both_ways_of_starting_give_the_same_processes(machine, directory):
         assert facts == second[name], name
 
 
-def test_no_spare_remains_and_restarts_use_new_interpreters(tmp_path, directory):
-    Machine([], tmp_path).run(*MHSM, "up", "--activate", "--token-issuer=none")  # one spare is left over
+def test_no_idle_fork_remains_and_restarts_use_new_interpreters(tmp_path, directory):
+    Machine([], tmp_path).run(*MHSM, "up", "--activate", "--token-issuer=none")  # one idle fork is left over
     connection = load_connection(directory)
     before = [entry.process_ids for entry in connection.partitions]
     expected = {ids[kind] for ids in before for kind in ("node_agent", "partition")}
@@ -134,7 +134,7 @@ def test_other_pools_are_not_forked(tmp_path, directory):
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
-def test_an_interrupted_command_leaves_no_template_or_spare(tmp_path, directory, number):
+def test_an_interrupted_command_leaves_no_preloader_or_idle_fork(tmp_path, directory, number):
     waits = (
         "from hsm_pool.cli.pool.up import up_command; up_command._create_pool = lambda *_: time.sleep(300)"
     )
@@ -142,10 +142,10 @@ def test_an_interrupted_command_leaves_no_template_or_spare(tmp_path, directory,
     with Machine([], tmp_path).started(MHSM[0], "-c", program, "up", "--activate") as command:
         children = Path(f"/proc/{command.pid}/task/{command.pid}/children")
 
-        def template_with_spares():
+        def preloader_with_idle_forks():
             ids = map(int, children.read_text().split())
             return next((process_id for process_id in ids if len(session_of(process_id)) == 5), None)
 
-        template = until(template_with_spares, 30, "the spares")
+        preloader = until(preloader_with_idle_forks, 30, "the idle forks")
         command.send_signal(number)
-        until(lambda: not session_of(template), 10, "the exit of all processes")
+        until(lambda: not session_of(preloader), 10, "the exit of all processes")

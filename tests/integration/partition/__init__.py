@@ -1,1 +1,1 @@
-"""Attestation, audit, hardening, observability and admission control."""
+"""Attestation, audit, hardening, observability and load shedding."""

@@ -30,7 +30,7 @@ from hsm_pool.client.transport.channels import credentials
 from hsm_pool.common import settings
 from hsm_pool.errors import CommitUnknown, NotFresh, Overloaded, StoreUnavailable
 from hsm_pool.partition.core.access.roles import CRYPTO_OFFICER, CRYPTO_USER
-from hsm_pool.partition.services.pipeline.admission import THREADS
+from hsm_pool.partition.services.pipeline.load_shedding import THREADS
 from mhsm.crypto.v1 import crypto_pb2, crypto_pb2_grpc
 from mhsm.keys.v1 import keys_pb2, keys_pb2_grpc
 from mhsm.node.v1 import node_pb2, node_pb2_grpc

@@ -18,7 +18,7 @@ from hsm_pool.partition.services.keys.crypto import Crypto
 from hsm_pool.partition.services.keys.key_creation import KeyCreation
 from hsm_pool.partition.services.keys.keys import Keys
 from hsm_pool.partition.services.objects.objects import Objects
-from hsm_pool.partition.services.pipeline.admission import CallQueues
+from hsm_pool.partition.services.pipeline.load_shedding import CallQueues
 from hsm_pool.pkcs11.application import Application
 from hsm_pool.pkcs11.constants import ReturnValue
 from hsm_pool.pkcs11.kept_objects import StoredObjects

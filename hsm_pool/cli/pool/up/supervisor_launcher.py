@@ -1,4 +1,4 @@
-"""Starts a pool's supervisor, in a new interpreter or from a template (see :mod:`hsm_pool.node.forking`)."""
+"""Starts a pool's supervisor, in a new interpreter or from a preloader (see :mod:`hsm_pool.node.forking`)."""
 
 from __future__ import annotations
 
@@ -16,24 +16,24 @@ from hsm_pool.node.process_control import processes
 from hsm_pool.tools.harness.interruption import defer_signals
 
 _PADDING: Final = " " * 1024
-"""Reserves space in the template's command line, which each fork overwrites with its own."""
+"""Reserves space in the preloader's command line, which each fork overwrites with its own."""
 
 
 class SupervisorLauncher:
     def __init__(self, directory: Path, timeout_seconds: int) -> None:
         self._arguments = ["hsm_pool.node.supervisor", "--data-dir", str(directory)]
         self._variables = {process_environment.START_TIMEOUT: str(timeout_seconds)}  # also limits a patch
-        self._template: tuple[subprocess.Popen[bytes], socket.socket] | None = None
+        self._preloader: tuple[subprocess.Popen[bytes], socket.socket] | None = None
 
     @contextmanager
     def preloading(self) -> Iterator[None]:
-        """Run a template, which imports while the block creates the pool. Discard it unless it was used."""
+        """Run a preloader, which imports while the block creates the pool. Discard it unless it was used."""
         try:
             with defer_signals(), suppress(OSError):
-                self._start_template()
+                self._start_preloader()
             yield
         finally:
-            self.discard_template()
+            self.discard_preloader()
 
     def start(self, options: Sequence[str], log: int, *, attached: bool) -> subprocess.Popen[bytes]:
         """Start the supervisor. An ``attached`` one is killed when this process exits."""
@@ -43,32 +43,32 @@ class SupervisorLauncher:
             variables["SSL_CERT_FILE"] = str(Path(ca_file).absolute())
         if attached:
             command = processes.with_parent_death_signal(command)
-        elif self._template:
-            process, channel = self._template
+        elif self._preloader:
+            process, channel = self._preloader
             with channel, suppress(OSError):  # it has exited, or the environment is too large
                 launch.send(channel, launch.Launch(command, variables), {1: log, 2: log})
-                self._template = None
+                self._preloader = None
                 return process
-        self.discard_template()
+        self.discard_preloader()
         return _spawn(command, variables, subprocess.DEVNULL, log)
 
-    def discard_template(self) -> None:
-        if self._template:
-            process, channel = self._template
-            self._template = None
+    def discard_preloader(self) -> None:
+        if self._preloader:
+            process, channel = self._preloader
+            self._preloader = None
             channel.close()
-            process.kill()  # its spares die with it
+            process.kill()  # its idle forks die with it
             process.wait()
 
-    def _start_template(self) -> None:
+    def _start_preloader(self) -> None:
         make_paths_absolute()
         variables = processes.minimal_environment() | self._variables
         processes.drop_relative_import_paths(variables)
-        # The template ignores its arguments. They let process_facts.stop_pool find it.
-        command = interpreter.module_command("hsm_pool.node.template", *self._arguments, _PADDING)
-        channel, template_end = launch.create_channel()
-        with template_end:
-            self._template = _spawn(command, variables, template_end.fileno(), subprocess.DEVNULL), channel
+        # The preloader ignores its arguments. They let process_facts.stop_pool find it.
+        command = interpreter.module_command("hsm_pool.node.preloader", *self._arguments, _PADDING)
+        channel, preloader_end = launch.create_channel()
+        with preloader_end:
+            self._preloader = _spawn(command, variables, preloader_end.fileno(), subprocess.DEVNULL), channel
 
 
 def _spawn(command: list[str], variables: dict[str, str], stdin: int, output: int) -> subprocess.Popen[bytes]:

@@ -119,7 +119,7 @@ def up(
         generated = _generate_officers() if is_new and activate else None
         created = is_new and _create_pool(directory, pool)
         if not created:
-            launcher.discard_template()
+            launcher.discard_preloader()
             cloud_options.refuse_hosted(directory)
             pool_settings.store_options(directory, pool, up_options.given(context, pool))
         pool_settings.store_cloud_options(directory, cloud_changes)

@@ -16,7 +16,7 @@ from hsm_pool.cloud.resource_manager.app_references import AppReferences
 from hsm_pool.cloud.resource_manager.deployments.diagnostics import Diagnostics
 from hsm_pool.cloud.resource_manager.deployments.history import Run
 from hsm_pool.cloud.resource_manager.first_pool import Connections, FirstPool
-from hsm_pool.cloud.resource_manager.policy import admission
+from hsm_pool.cloud.resource_manager.policy import enforcement
 from hsm_pool.cloud.resource_manager.provider import ArmCall
 from hsm_pool.cloud.resource_manager.providers.recorded import (
     PARTLY_RECORDED_TYPES,
@@ -98,7 +98,7 @@ class Client:
         try:
             self._call.engine.check_policy(self._call.to(target, "PUT", body, api_version))
         except ApiError as error:
-            if error.code == admission.DENIAL_CODE:
+            if error.code == enforcement.DENIAL_CODE:
                 return error.document
         return None
 

@@ -30,7 +30,7 @@ from hsm_pool.cloud.resource_manager.deployments.client import Client
 from hsm_pool.cloud.resource_manager.deployments.history import History, Record, Stopped, timing
 from hsm_pool.cloud.resource_manager.deployments.view import View, request_body
 from hsm_pool.cloud.resource_manager.fields import location_of, tags_of
-from hsm_pool.cloud.resource_manager.policy import admission
+from hsm_pool.cloud.resource_manager.policy import enforcement
 from hsm_pool.cloud.resource_manager.provider import ArmCall, group_not_found
 from hsm_pool.cloud.templates import lenient_json, placeholders
 from hsm_pool.cloud.templates.budget import Budget
@@ -194,7 +194,7 @@ class Runner:
         denials = [
             denial
             for resource, body in self._previewed
-            if resource.id.type.lower() in admission.TARGETS
+            if resource.id.type.lower() in enforcement.TARGETS
             and not (has_unknown(body) or is_secure(body) or placeholders.origins_of(body))
             and not (resource.condition_origins or resource.id_origins)
             and (denial := self._client.policy_denial(resource.id, resource.api_version, request_body(body)))

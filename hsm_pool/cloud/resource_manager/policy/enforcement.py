@@ -42,7 +42,7 @@ class _DenyRule(NamedTuple):
     message: str
 
 
-class Admission:
+class PolicyEnforcer:
     """Thread-safe."""
 
     def __init__(self, documents: DocumentStore) -> None:

@@ -60,9 +60,9 @@ from hsm_pool.partition.observability.metrics import MetricsListener, PartitionM
 from hsm_pool.partition.runtime.command_counter import CommandCounter
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.services.admin.controller import Commands
-from hsm_pool.partition.services.pipeline.admission import THREADS
 from hsm_pool.partition.services.pipeline.authorization import Caller
 from hsm_pool.partition.services.pipeline.bearer_tokens import BearerAuthenticator
+from hsm_pool.partition.services.pipeline.load_shedding import THREADS
 from hsm_pool.partition.services.pipeline.pipeline import RequestPipeline
 from hsm_pool.partition.services.registry import Services
 from hsm_pool.partition.tokens.trusted_issuers import token_verifier

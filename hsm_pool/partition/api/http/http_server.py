@@ -26,7 +26,7 @@ from hsm_pool.partition.api.http.connection import Connection
 from hsm_pool.partition.api.http.messages import HttpRequest, HttpResponse
 from hsm_pool.partition.api.http.shared_listener import SharedListener, bind
 from hsm_pool.partition.deadline import WouldBlock, boot_time
-from hsm_pool.partition.services.pipeline.admission import THREADS
+from hsm_pool.partition.services.pipeline.load_shedding import THREADS
 
 _log = structlog.get_logger()
 _SWEEP_SECONDS: Final = 0.25

@@ -39,8 +39,8 @@ from hsm_pool.partition.services.compat import budgets
 from hsm_pool.partition.services.objects import versions
 from hsm_pool.partition.services.objects.versions import Content
 from hsm_pool.partition.services.pipeline import mutations
-from hsm_pool.partition.services.pipeline.admission import CallQueues
 from hsm_pool.partition.services.pipeline.call import Call, ObjectReference
+from hsm_pool.partition.services.pipeline.load_shedding import CallQueues
 from hsm_pool.partition.services.pipeline.mutations import Request
 from hsm_pool.partition.services.pipeline.operations import Load
 

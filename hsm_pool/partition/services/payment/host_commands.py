@@ -18,8 +18,8 @@ from hsm_pool.partition.payment.lmks import State
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.serving import Serving
 from hsm_pool.partition.services.payment import stored
-from hsm_pool.partition.services.pipeline.admission import CallQueues
 from hsm_pool.partition.services.pipeline.call import Call
+from hsm_pool.partition.services.pipeline.load_shedding import CallQueues
 from hsm_pool.partition.services.pipeline.operations import Load
 
 METHOD: Final = "/mhsm.payment.v1.HostCommands/Run"

@@ -1,4 +1,4 @@
-"""Admission control: limits how many calls run or wait on one partition, across all its listeners.
+"""Load shedding: limits how many calls run or wait on one partition, across all its listeners.
 
 Computation, store writes and operator calls have separate queues, so a flood in one class does not starve the
 others. :mod:`hsm_pool.partition.core.cluster.fair_queue` does the scheduling.
@@ -32,7 +32,7 @@ BOUNDS: dict[Load, Bounds] = {
         limits.RSA_KEYS_RUNNING_MAX, limits.RSA_KEYS_RUNNING_MAX, limits.RSA_KEYS_WAITING_MAX
     ),
 }
-_ADMISSION_THREADS = 8
+_EXTRA_THREADS = 8
 THREADS = (
     sum(
         bounds.running + bounds.waiting + bounds.paused
@@ -42,7 +42,7 @@ THREADS = (
     + limits.STREAMS_MAX
     + limits.CONTROL_STREAMS_MAX
     + limits.REQUESTS_READ_MAX
-    + _ADMISSION_THREADS
+    + _EXTRA_THREADS
 )
 """The number of threads that a listener for clients needs: one for each running or waiting call, plus a few
 to admit and reject new calls.
@@ -111,7 +111,7 @@ class QueueSlot:
 
 
 class CallQueues:
-    """The admission queues of one partition, for computation, writes and operator calls. Thread-safe."""
+    """The call queues of one partition, for computation, writes and operator calls. Thread-safe."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -146,7 +146,7 @@ class CallQueues:
     def arrive(
         self, principal: str, load: Load, in_stream: bool
     ) -> tuple[FairQueue, Ticket, threading.Event | None]:
-        """Add a call to the admission queue for its kind of work.
+        """Add a call to the call queue for its kind of work.
 
         Return the queue, the ticket that represents the call in it, and an event to wait on. The event is
         None if the call does not have to wait.

@@ -2,7 +2,7 @@
 
 Access is denied by default: a method that is not in the table cannot be called. The entries are named after
 gRPC methods. The other APIs, such as REST, map each of their operations to one of these entries, so an
-operation has the same permissions, admission queue and audit log name in every API.
+operation has the same permissions, call queue and audit log name in every API.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ An API authenticates the caller and calls :meth:`RequestPipeline.execute`, which
    checks, are served; they are audited only if access is denied.
 2. Look the method up in the operations table, and deny it if this kind of caller may not call it, or if the
    Managed HSM's firewall does not admit the caller.
-3. Wait for a concurrency slot (:mod:`~hsm_pool.partition.services.pipeline.admission`). Drop the request if
+3. Wait for a concurrency slot (:mod:`~hsm_pool.partition.services.pipeline.load_shedding`). Drop the call if
    its caller stops waiting first.
 4. Check that the caller's roles allow the method. If the request names a scope, such as a key, a role at any
    scope passes this step.
@@ -40,10 +40,10 @@ from hsm_pool.partition.audit.record import NOT_HTTP, HttpFields, Operation
 from hsm_pool.partition.core.access.azure_rbac import Management
 from hsm_pool.partition.deadline import Deadline, WouldBlock, boot_time
 from hsm_pool.partition.services.pipeline import operations
-from hsm_pool.partition.services.pipeline.admission import CallQueues
 from hsm_pool.partition.services.pipeline.authorization import Caller, authorize
 from hsm_pool.partition.services.pipeline.call import Call
 from hsm_pool.partition.services.pipeline.error_translation import Translate
+from hsm_pool.partition.services.pipeline.load_shedding import CallQueues
 from hsm_pool.partition.services.pipeline.operations import Load, Rule
 
 R = TypeVar("R")
@@ -78,7 +78,7 @@ class UnreadBody(Protocol):
     def check_capacity(self) -> None:
         """Raise Overloaded if the API cannot take another call from this caller.
 
-        It is called before the body is read, and again after the call has waited in the admission queue.
+        It is called before the body is read, and again after the call has waited in the call queue.
         """
 
     def read(self) -> None:
@@ -109,7 +109,7 @@ class RequestFailed(Exception):
 
 
 class RequestPipeline:
-    """Runs each request through authorization, admission control and auditing. Thread-safe.
+    """Runs each request through authorization, load shedding and auditing. Thread-safe.
 
     ``check_roles`` raises if the caller's roles do not allow a call. ``queues`` is None for the pool's
     internal listeners, whose calls must not wait behind clients. ``check_provisional`` raises if the caller's
@@ -341,7 +341,7 @@ class RequestPipeline:
 
 
 def _queue_deadline(deadline: Deadline) -> Deadline:
-    """Return the deadline for reading a request, waiting in the admission queue and checking roles."""
+    """Return the deadline for reading a request, waiting in the call queue and checking roles."""
     at = min(deadline.at, boot_time() + limits.MUTATION_SECONDS_MAX)
     return Deadline(at, None, deadline.inline, is_caller_waiting=deadline.is_caller_waiting)
 

@@ -1,1 +1,1 @@
-"""Starting processes as forks of a template."""
+"""Starting processes as forks of a preloader."""

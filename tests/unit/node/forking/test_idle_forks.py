@@ -1,4 +1,4 @@
-"""A spare is equivalent to a new interpreter, or is replaced by one. Each test runs its own template."""
+"""An idle fork is equivalent to a new interpreter, or is replaced by one. Each test has its own preloader."""
 
 import json
 import os
@@ -41,11 +41,11 @@ def main():
 if __name__ == "__main__":
     sys.exit(main())
 """
-TEMPLATE = """
+PRELOADER = """
 import os, signal, sys, threading
 from pathlib import Path
 from hsm_pool.common.process import interpreter
-from hsm_pool.node.forking import spares
+from hsm_pool.node.forking import idle_forks
 from hsm_pool.node.forking.loaded_code import LoadedCode
 from hsm_pool.node.process_control.processes import Child, RunAs
 
@@ -58,9 +58,9 @@ directory = Path(sys.argv[1])
 not_inherited = open(os.devnull)
 # A dependency, outside the packages that are listed.
 import dependency
-spares.enable(LoadedCode([directory / "code"]))
+idle_forks.enable(LoadedCode([directory / "code"]))
 command = interpreter.module_command("probe", "/nodes/1/partition.json")
-child = Child("probe", command, directory, (1, 1), pipe_output=True, spare=spares.fork())
+child = Child("probe", command, directory, (1, 1), pipe_output=True, idle_fork=idle_forks.fork())
 child.descriptors = (not_inherited.fileno() + 50, *os.pipe())
 os.dup2(os.open("/dev/zero", os.O_RDONLY), child.descriptors[0])
 child.variables = {"ADDED": "yes"}
@@ -75,7 +75,7 @@ bind_mounts.expose_paths(users._code_paths())
 
 
 @pytest.fixture
-def run_template(tmp_path):
+def run_preloader(tmp_path):
     """Return a function that runs statements after the fork, and returns the JSON output and the log."""
     (tmp_path / "code").mkdir()
     (tmp_path / "code/probe.py").write_text(PROBE)
@@ -88,7 +88,7 @@ def run_template(tmp_path):
             [str(tmp_path / "code"), str(tmp_path / "libraries"), str(ROOT), os.environ.get("PYTHONPATH")],
         )
         done = subprocess.run(
-            [sys.executable, "-c", TEMPLATE + statements + NO_CHILD_IS_LEFT, tmp_path],
+            [sys.executable, "-c", PRELOADER + statements + NO_CHILD_IS_LEFT, tmp_path],
             env=os.environ | {"PYTHONPATH": os.pathsep.join(paths), "NOT_INHERITED": "yes"},
             stdin=subprocess.DEVNULL,
             capture_output=True,
@@ -113,8 +113,8 @@ def run_template(tmp_path):
         ),
     ],
 )
-def test_the_first_start_is_a_fork_with_the_attributes_of_a_restart(run_template, setup):
-    (first, restart), log = run_template(f"{setup}\nrun(); run()")
+def test_the_first_start_is_a_fork_with_the_attributes_of_a_restart(run_preloader, setup):
+    (first, restart), log = run_preloader(f"{setup}\nrun(); run()")
     assert first.pop("forked"), log
     assert not restart.pop("forked")
     assert first == restart
@@ -123,16 +123,19 @@ def test_the_first_start_is_a_fork_with_the_attributes_of_a_restart(run_template
 
 @needs_mounts
 @pytest.mark.parametrize("name", ["dependency", "dependency/__init__.py"])
-def test_a_fork_does_not_hide_a_dependency_that_its_user_cannot_read(run_template, name):
+def test_a_fork_does_not_hide_a_dependency_that_its_user_cannot_read(run_preloader, name):
     restrict = f"(directory / 'libraries/{name}').chmod(0o711)"
-    (started,), log = run_template(f"{SEPARATE_USERS}child.run_as = RunAs(59990); {restrict}; run()")
+    (started,), log = run_preloader(f"{SEPARATE_USERS}child.run_as = RunAs(59990); {restrict}; run()")
     assert not started["forked"]
     assert f"{name} was imported, but is not readable" in json.loads(log)["reason"]
 
 
 FALLBACKS = {
-    "dead": ("child.spare.kill(); child.spare.wait()", "Broken pipe"),
-    "paused": ("os.kill(child.spare.pid, signal.SIGSTOP); spares._RESPONSE_SECONDS = 0.1", "timed out"),
+    "dead": ("child.idle_fork.kill(); child.idle_fork.wait()", "Broken pipe"),
+    "paused": (
+        "os.kill(child.idle_fork.pid, signal.SIGSTOP); idle_forks._RESPONSE_SECONDS = 0.1",
+        "timed out",
+    ),
     "changed code": ("print(file=open(directory / 'code/probe.py', 'a'), flush=True)", "has changed"),
     "new code": ("(directory / 'code/new.py').touch()", "has changed"),
     "firmware": ("child.command = ['env', *command]", "installed package"),
@@ -143,8 +146,8 @@ FALLBACKS = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("change", "reason"), FALLBACKS.values(), ids=FALLBACKS)
-def test_a_new_interpreter_replaces_an_unusable_spare(run_template, change, reason):
-    (started,), log = run_template(f"{change}\nrun()")
+def test_a_new_interpreter_replaces_an_unusable_idle_fork(run_preloader, change, reason):
+    (started,), log = run_preloader(f"{change}\nrun()")
     assert not started["forked"]
     assert reason in json.loads(log)["reason"]
 
@@ -153,25 +156,27 @@ def test_a_new_interpreter_replaces_an_unusable_spare(run_template, change, reas
 @pytest.mark.parametrize(
     "action", ["skip_start()", "kill()", "stop(1)", "log_directory /= 'x'; child.start()"]
 )
-def test_an_unused_spare_is_discarded(run_template, action):
-    (spare,), _ = run_template(f"print(child.spare.pid); child.{action}")
-    assert not is_running(spare)
+def test_an_unused_idle_fork_is_discarded(run_preloader, action):
+    (idle_fork,), _ = run_preloader(f"print(child.idle_fork.pid); child.{action}")
+    assert not is_running(idle_fork)
 
 
-def test_a_waiting_spare_does_not_outlive_its_parent(run_template):
-    (spare,), _ = run_template("print(child.spare.pid, flush=True); os.kill(os.getpid(), 9)", exit_code=-9)
-    until(lambda: not is_running(spare), 10, "the spare's exit")
+def test_an_idle_fork_does_not_outlive_its_parent(run_preloader):
+    (idle_fork,), _ = run_preloader(
+        "print(child.idle_fork.pid, flush=True); os.kill(os.getpid(), 9)", exit_code=-9
+    )
+    until(lambda: not is_running(idle_fork), 10, "the idle fork's exit")
 
 
-def test_a_process_with_threads_does_not_fork(run_template):
+def test_a_process_with_threads_does_not_fork(run_preloader):
     thread = "threading.Thread(target=signal.pause, daemon=True).start()"
-    (forked,), _ = run_template(f"child.kill(); {thread}; print(int(bool(spares.fork())))")
+    (forked,), _ = run_preloader(f"child.kill(); {thread}; print(int(bool(idle_forks.fork())))")
     assert not forked
 
 
-def test_chaos_can_move_the_clock_of_one_forked_partition(run_template, tmp_path):
+def test_chaos_can_move_the_clock_of_one_forked_partition(run_preloader, tmp_path):
     with moved_clock(tmp_path / "clock") as clock:
         clock.move(86_400_000, partition=1)
-        (started,), _ = run_template("run()")
+        (started,), _ = run_preloader("run()")
     assert started["forked"]
     assert started["days ahead"] == 1

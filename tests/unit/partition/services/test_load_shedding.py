@@ -1,4 +1,4 @@
-"""Admission control is bounded and fair by measured work (G8: overload gets an error response)."""
+"""Load shedding is bounded and fair by measured work (G8: overload gets an error response)."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from hsm_pool.errors import Overloaded
 from hsm_pool.partition.core.cluster import fair_queue
 from hsm_pool.partition.core.cluster.fair_queue import Bounds, FairQueue, Ticket, TicketState
 from hsm_pool.partition.deadline import Deadline
-from hsm_pool.partition.services.pipeline.admission import BOUNDS, THREADS, CallQueues
+from hsm_pool.partition.services.pipeline.load_shedding import BOUNDS, THREADS, CallQueues
 from hsm_pool.partition.services.pipeline.operations import OPERATIONS, Load
 from tests.support.operation_tables import DATA_ACTIONS, NO_ROLE_REQUIRED
 from tests.support.running_pool import until
@@ -32,15 +32,15 @@ class Machine:
     """A queue with a simulated clock; each call has a known duration."""
 
     def __init__(self, bounds: Bounds = BOUNDS_HERE) -> None:
-        self.admission = FairQueue(bounds)
+        self.queue = FairQueue(bounds)
         self.now = 0.0
         self.ends: dict[Ticket, float] = {}
         self.length: dict[Ticket, float] = {}
         self.served: dict[str, float] = {}
 
     def arrive(self, principal: str, seconds: float) -> Ticket:
-        foreseen = self.admission.refuses(principal)
-        ticket, changed = self.admission.arrive(principal, self.now)
+        foreseen = self.queue.refuses(principal)
+        ticket, changed = self.queue.arrive(principal, self.now)
         assert (ticket.state is TicketState.REFUSED) is foreseen, "known before its request is read"
         self.length[ticket] = seconds
         self.note([ticket, *changed])
@@ -56,7 +56,7 @@ class Machine:
         ticket = min(self.ends, key=lambda entry: self.ends[entry])
         self.now = self.ends.pop(ticket)
         self.served[ticket.principal] = self.served.get(ticket.principal, 0.0) + self.length[ticket]
-        self.note(self.admission.leave(ticket, self.now))
+        self.note(self.queue.leave(ticket, self.now))
 
 
 def test_light_user_runs_immediately_despite_a_heavy_user() -> None:
@@ -72,10 +72,10 @@ def test_full_queue_rejects_only_the_heaviest_users_newest_calls() -> None:
     machine.arrive("third", 1.0)  # takes the slot that greedy may not have
     modest = [machine.arrive("modest", 1.0) for _ in range(3)]
     assert all(ticket.state is TicketState.WAITING for ticket in modest)
-    assert machine.admission.waiting == BOUNDS_HERE.waiting
+    assert machine.queue.waiting == BOUNDS_HERE.waiting
     waiting = [ticket for ticket in greedy if ticket.state is TicketState.WAITING]
     assert waiting == greedy[3:6], "the caller's newest calls are rejected, not the oldest"
-    assert machine.admission.refused == 11 + 3
+    assert machine.queue.refused == 11 + 3
 
 
 def test_principal_with_the_lowest_usage_goes_first() -> None:
@@ -107,18 +107,18 @@ def test_bounds_hold_and_no_call_is_lost_in_a_random_history(seed: int) -> None:
         elif chance.random() < 0.1 and tickets:
             chosen = chance.choice(tickets)
             if chosen.state is TicketState.WAITING:
-                machine.note(machine.admission.leave(chosen, machine.now))
+                machine.note(machine.queue.leave(chosen, machine.now))
         elif machine.ends:
             machine.step()
         running = [ticket for ticket in machine.ends if ticket.state is TicketState.RUNNING]
-        assert len(running) == machine.admission.running <= BOUNDS_HERE.running
-        assert machine.admission.waiting <= BOUNDS_HERE.waiting
+        assert len(running) == machine.queue.running <= BOUNDS_HERE.running
+        assert machine.queue.waiting <= BOUNDS_HERE.waiting
         for name in "abcd":
             assert sum(ticket.principal == name for ticket in running) <= BOUNDS_HERE.running_of_principal
     while machine.ends:
         machine.step()
     assert {ticket.state for ticket in tickets} == {TicketState.ENDED, TicketState.REFUSED}
-    assert machine.admission.waiting == machine.admission.running == 0
+    assert machine.queue.waiting == machine.queue.running == 0
 
 
 def test_usage_history_of_principals_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -128,7 +128,7 @@ def test_usage_history_of_principals_is_bounded(monkeypatch: pytest.MonkeyPatch)
         machine.arrive(f"principal-{number}", 0.001)
         if machine.ends:
             machine.step()
-    assert len(machine.admission._used) <= 200
+    assert len(machine.queue._used) <= 200
 
 
 def test_the_delay_follows_the_measured_service_time() -> None:
@@ -136,41 +136,41 @@ def test_the_delay_follows_the_measured_service_time() -> None:
     for _ in range(100):
         machine.arrive("one", 2.0)
         machine.step()
-    assert 1.9 < machine.admission.service_seconds < 2.1
+    assert 1.9 < machine.queue.service_seconds < 2.1
     for _ in range(20):
         machine.arrive("one", 2.0)
     running, waiting = 3, BOUNDS_HERE.waiting
-    assert machine.admission.retry_seconds() == pytest.approx((running + waiting) * 2.0 / 4, rel=0.1)
+    assert machine.queue.retry_seconds() == pytest.approx((running + waiting) * 2.0 / 4, rel=0.1)
 
 
 def test_paused_call_lets_another_one_run() -> None:
     """Paused calls are bounded, resume immediately and are charged only for their running time."""
-    admission = FairQueue(Bounds(1, 1, 6, paused=1))
-    first, _ = admission.arrive("a", 0.0)
-    second, _ = admission.arrive("a", 0.0)
-    third, _ = admission.arrive("b", 0.0)
-    assert admission.pause(first, 1.0) == [third], "the one who used least"
-    assert admission.pause(third, 2.0) == [], "no more than the bound"
-    assert (admission.running, admission.paused) == (1, 1)
-    admission.resume(first, 100.0)
-    assert (admission.running, admission.paused) == (2, 0), "at once"
-    assert admission.leave(third, 100.0) == [], "one too many ran"
-    assert admission.leave(first, 101.0) == [second]
-    assert admission.pause(second, 101.0) == []
-    assert admission.leave(second, 102.0) == []
-    assert (admission.running, admission.paused, admission.waiting) == (0, 0, 0)
+    queue = FairQueue(Bounds(1, 1, 6, paused=1))
+    first, _ = queue.arrive("a", 0.0)
+    second, _ = queue.arrive("a", 0.0)
+    third, _ = queue.arrive("b", 0.0)
+    assert queue.pause(first, 1.0) == [third], "the one who used least"
+    assert queue.pause(third, 2.0) == [], "no more than the bound"
+    assert (queue.running, queue.paused) == (1, 1)
+    queue.resume(first, 100.0)
+    assert (queue.running, queue.paused) == (2, 0), "at once"
+    assert queue.leave(third, 100.0) == [], "one too many ran"
+    assert queue.leave(first, 101.0) == [second]
+    assert queue.pause(second, 101.0) == []
+    assert queue.leave(second, 102.0) == []
+    assert (queue.running, queue.paused, queue.waiting) == (0, 0, 0)
     assert first.seconds == 2.0
-    admission.resume(first, 103.0)
-    assert admission.running == 0, "what has ended stays so"
+    queue.resume(first, 103.0)
+    assert queue.running == 0, "what has ended stays so"
 
 
 def test_call_waiting_for_the_store_releases_its_slot() -> None:
-    admission = CallQueues()
+    queues = CallQueues()
     bounds = BOUNDS[Load.OPERATION]
     proceed, pausing = threading.Event(), threading.Semaphore(0)
 
     def call() -> None:
-        with admission.slot("slow", Load.OPERATION, Deadline.after(60)) as deadline, deadline.idle():
+        with queues.slot("slow", Load.OPERATION, Deadline.after(60)) as deadline, deadline.idle():
             pausing.release()
             proceed.wait(60)
 
@@ -179,26 +179,26 @@ def test_call_waiting_for_the_store_releases_its_slot() -> None:
         caller.start()
     for _ in callers:
         assert pausing.acquire(timeout=60), "each found a place that was given away"
-    with admission.slot("slow", Load.OPERATION, Deadline.after(60)):
-        assert admission.counts(Load.OPERATION)[0] == 1
+    with queues.slot("slow", Load.OPERATION, Deadline.after(60)):
+        assert queues.counts(Load.OPERATION)[0] == 1
     proceed.set()
     for caller in callers:
         caller.join(60)
-    assert admission.counts(Load.OPERATION)[:2] == (0, 0)
+    assert queues.counts(Load.OPERATION)[:2] == (0, 0)
 
 
 # -- CallQueues, with real threads -------------------------------------------------------
 
 
 def test_calls_queue_and_rejections_carry_a_retry_delay() -> None:
-    admission = CallQueues()
+    queues = CallQueues()
     bounds = BOUNDS[Load.OPERATION]
     proceed, running = threading.Event(), threading.Semaphore(0)
     outcomes: list[str] = []
 
     def call() -> None:
         try:
-            with admission.slot("greedy", Load.OPERATION, Deadline.after(60)):
+            with queues.slot("greedy", Load.OPERATION, Deadline.after(60)):
                 running.release()
                 proceed.wait(60)
                 outcomes.append("done")
@@ -212,70 +212,70 @@ def test_calls_queue_and_rejections_carry_a_retry_delay() -> None:
         caller.start()
     for _ in range(bounds.running_of_principal):
         assert running.acquire(timeout=60)
-    until(lambda: sum(admission.counts(Load.OPERATION)) == len(callers), 60, "all calls are there")
-    with admission.slot("modest", Load.OPERATION, Deadline.after(60)):
-        assert admission.counts(Load.OPERATION)[0] == bounds.running_of_principal + 1
-    with admission.slot("greedy", Load.CONTROL, Deadline.after(60)):
+    until(lambda: sum(queues.counts(Load.OPERATION)) == len(callers), 60, "all calls are there")
+    with queues.slot("modest", Load.OPERATION, Deadline.after(60)):
+        assert queues.counts(Load.OPERATION)[0] == bounds.running_of_principal + 1
+    with queues.slot("greedy", Load.CONTROL, Deadline.after(60)):
         pass  # health, status and ceremonies have a separate queue
     proceed.set()
     for caller in callers:
         caller.join(60)
     assert len(outcomes) == 100
     assert outcomes.count("refused") >= 100 - bounds.running_of_principal - bounds.waiting
-    assert admission.counts(Load.OPERATION)[:2] == (0, 0)
+    assert queues.counts(Load.OPERATION)[:2] == (0, 0)
 
 
 def test_call_past_its_deadline_is_not_started() -> None:
-    admission = CallQueues()
-    with pytest.raises(Overloaded), admission.slot("a", Load.OPERATION, Deadline.after(-1)):
+    queues = CallQueues()
+    with pytest.raises(Overloaded), queues.slot("a", Load.OPERATION, Deadline.after(-1)):
         pytest.fail("it was begun")
-    assert admission.counts(Load.OPERATION)[:2] == (0, 0)
+    assert queues.counts(Load.OPERATION)[:2] == (0, 0)
 
 
 def test_streams_are_bounded_in_total_and_per_principal() -> None:
-    admission = CallQueues()
-    held = [admission.stream("greedy") for _ in range(limits.STREAMS_MAX * 3 // 4)]
+    queues = CallQueues()
+    held = [queues.stream("greedy") for _ in range(limits.STREAMS_MAX * 3 // 4)]
     for stream in held:
         stream.__enter__()
-    with pytest.raises(Overloaded), admission.stream("greedy"):
+    with pytest.raises(Overloaded), queues.stream("greedy"):
         pytest.fail("too many")
-    free = [admission.stream("silent", Load.CONTROL) for _ in range(limits.CONTROL_STREAMS_MAX * 3 // 4)]
+    free = [queues.stream("silent", Load.CONTROL) for _ in range(limits.CONTROL_STREAMS_MAX * 3 // 4)]
     for stream in free:
         stream.__enter__()
-    with pytest.raises(Overloaded), admission.stream("silent", Load.CONTROL):
+    with pytest.raises(Overloaded), queues.stream("silent", Load.CONTROL):
         pytest.fail("too many")
-    with admission.stream("modest"), admission.stream("modest", Load.CONTROL):
-        assert admission.open_streams() == len(held) + len(free) + 2
+    with queues.stream("modest"), queues.stream("modest", Load.CONTROL):
+        assert queues.open_streams() == len(held) + len(free) + 2
     for stream in free:
         stream.__exit__(None, None, None)
     for stream in held:
         stream.__exit__(None, None, None)
-    assert admission.open_streams() == 0
+    assert queues.open_streams() == 0
 
 
 def test_full_queue_rejects_a_call_before_its_request_is_read() -> None:
-    admission = CallQueues()
+    queues = CallQueues()
     bounds = BOUNDS[Load.OPERATION]
     with ExitStack() as held:
         for _ in range(bounds.running_of_principal):
-            held.enter_context(admission.slot("greedy", Load.OPERATION, Deadline.after(60)))
-        waiters = [threading.Thread(target=_wait_in, args=(admission,)) for _ in range(bounds.waiting)]
+            held.enter_context(queues.slot("greedy", Load.OPERATION, Deadline.after(60)))
+        waiters = [threading.Thread(target=_wait_in, args=(queues,)) for _ in range(bounds.waiting)]
         for waiter in waiters:
             waiter.start()
         deadline = time.monotonic() + 60
-        while admission.counts(Load.OPERATION)[1] < bounds.waiting and time.monotonic() < deadline:
+        while queues.counts(Load.OPERATION)[1] < bounds.waiting and time.monotonic() < deadline:
             waiters[0].join(0.001)
         with pytest.raises(Overloaded):
-            admission.check("greedy", Load.OPERATION)
-        assert admission.counts(Load.OPERATION)[2] == 1, "counted"
-        admission.check("modest", Load.OPERATION)
-        admission.check("greedy", Load.CONTROL)
+            queues.check("greedy", Load.OPERATION)
+        assert queues.counts(Load.OPERATION)[2] == 1, "counted"
+        queues.check("modest", Load.OPERATION)
+        queues.check("greedy", Load.CONTROL)
     for waiter in waiters:
         waiter.join(60)
 
 
-def _wait_in(admission: CallQueues) -> None:
-    with suppress(Overloaded), admission.slot("greedy", Load.OPERATION, Deadline.after(60)):
+def _wait_in(queues: CallQueues) -> None:
+    with suppress(Overloaded), queues.slot("greedy", Load.OPERATION, Deadline.after(60)):
         pass
 
 

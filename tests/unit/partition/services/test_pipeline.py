@@ -21,10 +21,10 @@ from hsm_pool.errors import (
 from hsm_pool.partition.audit import query
 from hsm_pool.partition.audit.log import AuditLog
 from hsm_pool.partition.deadline import Deadline, WouldBlock
-from hsm_pool.partition.services.pipeline.admission import CallQueues
 from hsm_pool.partition.services.pipeline.authorization import Caller
 from hsm_pool.partition.services.pipeline.call import Call
 from hsm_pool.partition.services.pipeline.error_translation import to_typed_error
+from hsm_pool.partition.services.pipeline.load_shedding import CallQueues
 from hsm_pool.partition.services.pipeline.operations import Kind, Load
 from hsm_pool.partition.services.pipeline.pipeline import IncomingRequest, RequestFailed, RequestPipeline
 

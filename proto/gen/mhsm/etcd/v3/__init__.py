@@ -1,1 +1,1 @@
-"""Generated from proto/ by scripts/generate-proto."""
+"""Generated from proto/ by scripts/generate proto."""

@@ -25,8 +25,8 @@ from hsm_pool.partition.audit import query
 from hsm_pool.partition.audit.log import AuditLog
 from hsm_pool.partition.audit.record import HTTP_STATUS
 from hsm_pool.partition.observability.calls import CallObserver
-from hsm_pool.partition.services.pipeline.admission import CallQueues
 from hsm_pool.partition.services.pipeline.bearer_tokens import BearerAuthenticator
+from hsm_pool.partition.services.pipeline.load_shedding import CallQueues
 from hsm_pool.partition.tokens.issuer_keys import IssuerKeys
 from hsm_pool.partition.tokens.verification import TokenVerifier
 from tests.support.pipelines import pipeline_without_roles
