@@ -15,6 +15,8 @@ from importlib.machinery import SourceFileLoader
 from types import CodeType
 from typing import NamedTuple
 
+from hsm_pool.node.process_control import pidfd
+
 
 class Limits(NamedTuple):
     cpu_seconds: int
@@ -54,7 +56,7 @@ def in_child(job: Callable[[], Iterator[object]], limits: Limits) -> list[object
 
 def _await_exit(process_id: int, seconds: int) -> None:
     """Wait for a child, and then kill its process group, which includes what the job has left running."""
-    descriptor = os.pidfd_open(process_id)
+    descriptor = pidfd.open_process(process_id)
     try:
         select.select([descriptor], [], [], seconds)
     finally:

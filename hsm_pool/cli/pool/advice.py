@@ -36,15 +36,18 @@ def next_steps(connection: Connection, report: Report) -> str:
 
 
 def _lines(connection: Connection, report: Report) -> list[_Line]:
-    return [line for step in steps_of(report.findings) for line in _format(connection, step)]
+    """A command that several findings share is listed once, together with the line that names its machine."""
+    groups: list[tuple[_Line, ...]] = []
+    for step in steps_of(report.findings):
+        if step.text:
+            groups.append((_Line(step.text),))
+        if step.command:
+            groups.append(tuple(_command_lines(connection, step)))
+    return [line for group in dict.fromkeys(groups) for line in group]
 
 
-def _format(connection: Connection, step: Step) -> Iterator[_Line]:
-    """Yield a step's lines. Only a command for this data directory gets this command's options."""
-    if step.text:
-        yield _Line(step.text)
-    if not step.command:
-        return
+def _command_lines(connection: Connection, step: Step) -> Iterator[_Line]:
+    """Only a command for this data directory gets this command's options."""
     command = shlex.join(step.command)
     if step.machine is not None and not connection.partitions[step.machine].is_here:
         host = connection.partitions[step.machine].endpoint.rpartition(":")[0]
