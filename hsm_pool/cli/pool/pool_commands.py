@@ -88,8 +88,8 @@ def _describe_local_processes(directory: Path) -> str:
     default="partition",
     show_default=True,
     help="Process to signal: the partition, its etcd member (store), both of them (node), or the "
-    "node agent, which also affects both. The supervisor, the controller and the token issuer are those of "
-    "the partition's machine.",
+    "node agent, which also affects both. The supervisor and the token issuer are those of "
+    "the partition's machine; all partitions share the controller.",
 )
 @click.option(
     "--signal",
@@ -112,21 +112,21 @@ def kill(partition: int, what: str, signal_name: str, data_dir: Path, as_json: b
         connection = load_running(data_dir)
     except NoConnection as error:
         fail(str(error), "mhsm up", UNREACHABLE)
+    if what == "controller":
+        partition = 0  # the pool has only one, on the first machine
     entry = connection.partitions[partition]
     if not entry.is_here:
-        fail(
-            f"partition {partition} runs on {entry.endpoint.rpartition(':')[0]}", "run the same command there"
-        )
+        subject = "the controller" if what == "controller" else f"partition {partition}"
+        fail(f"{subject} runs on {entry.endpoint.rpartition(':')[0]}", "run the same command there")
     directory = Path(connection.data_directory)
-    shared = shared_process_ids(connection)
-    process_ids = entry.process_ids | shared
+    process_ids = entry.process_ids | shared_process_ids(connection)
     sent: dict[str, int] = {}
     for name in _TARGETS[what]:
         process_id = process_ids.get(name)
         if process_id and signal_own(process_id, signal.Signals[f"SIG{signal_name}"], directory):
             sent[name] = process_id
-    if not sent and _TARGETS[what][0] in shared:
-        fail(f"the {what} is not running on this machine", "mhsm status")
+    if not sent and what not in {"partition", "node"}:
+        fail(f"the {what} of partition {partition} is not running", "mhsm status")
     if not sent:
         fail(f"no process of partition {partition} is running", "mhsm status")
     report(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Final
 
 from hsm_pool.common.health.member_health import MemberHealth
@@ -33,7 +34,7 @@ _OPEN_PORT: Final = Step(
     words("mhsm help machines"), "open the port, or fix the name or the route", manual=Manual.NETWORK
 )
 _SYNCHRONIZE: Final = Step(text="synchronize the clocks with NTP", manual=Manual.CLOCK)
-_READ_LOG: Final = Step(text="fix the cause that the log names; the process restarts", manual=Manual.REVIEW)
+_ELSE_OPEN_PORT: Final = replace(_OPEN_PORT, text=f"if that machine reports no problem, {_OPEN_PORT.text}")
 _NOT_LISTENING: Final = frozenset({"", ConnectionFault.REFUSED.name, ConnectionFault.SLOW.name})
 """The causes with which a partition's own process is at fault, and not the way to it."""
 
@@ -73,7 +74,7 @@ def controller(observed: Observations) -> Iterator[Finding]:
     for problem in _problems(observed, "fabric_controller"):
         steps = ()
         if first.responds and not is_hung:
-            steps = (_OPEN_PORT,) if first.is_here else (repairs.status_on(0), _OPEN_PORT)
+            steps = (_OPEN_PORT,) if first.is_here else (repairs.status_on(0), _ELSE_OPEN_PORT)
         yield Finding(Code.CONTROLLER_SILENT, problem.message, Effect.LESS_REDUNDANCY, problem.index, steps)
 
 
@@ -84,10 +85,21 @@ def damaged_files(observed: Observations) -> Iterator[Finding]:
         groups[_file_steps(observed, each), node].append(each)
     for (steps, node), files in groups.items():
         is_needed = any(each.stops or each.recovery is table.Recovery.REBUILT for each in files)
-        # A running node has already read its files, but one that has exited cannot start without them.
-        is_needed = is_needed or (node is not None and not observed.rows[node].responds)
+        is_needed = is_needed or any(_reader_is_down(observed, each) for each in files)
         effect = observed.node_effect if is_needed else Effect.NONE
         yield Finding(Code.FILE_DAMAGED, damage.describe(files), effect, node, steps)
+
+
+def _reader_is_down(observed: Observations, file: damage.Damage) -> bool:
+    """A running process has already read its files, but one that has exited cannot start without them."""
+    if file.directory != observed.files.directory:
+        return False
+    if (node := table.node_of(file.name)) is not None:
+        return not observed.rows[node].responds
+    if file.name.startswith("fabric/"):
+        is_silent = (observed.controller_silent_seconds or 0) > CONTROLLER_SILENT_SECONDS_MAX
+        return is_silent or not observed.controller_runs
+    return bool(observed.cloud_failures)
 
 
 def _file_steps(observed: Observations, file: damage.Damage) -> tuple[Step, ...]:
@@ -127,17 +139,24 @@ def failing_processes(observed: Observations) -> Iterator[Finding]:
             )
     for message in observed.cloud_failures.values():
         yield Finding(
-            Code.PROCESS_FAILING, message, Effect.SIGN_IN_FAILS, observed.local_machine, (_READ_LOG,)
+            Code.PROCESS_FAILING, message, Effect.SIGN_IN_FAILS, observed.local_machine, _read_log(observed)
         )
+
+
+def _read_log(observed: Observations) -> tuple[Step, ...]:
+    text = "fix the cause that the log names, or find what kills the process; it restarts by itself"
+    return (Step(text=text, machine=observed.local_machine, manual=Manual.REVIEW),)
 
 
 def _restore(observed: Observations, row: PartitionStatus, process: str) -> tuple[Step, ...]:
     """Return the steps for a process that keeps exiting, unless it has recovered or the cause is known."""
     if process != "store_member":
         has_damaged_file = any(table.node_of(each.name) == row.index for each in observed.files.damaged)
-        return () if row.responds or has_damaged_file or repairs.is_damaged(row) else (_READ_LOG,)
+        return () if row.responds or has_damaged_file or repairs.is_damaged(row) else _read_log(observed)
     if repairs.is_damaged(row) or not repairs.member_keeps_exiting(observed, row):
         return ()
+    if row.state in {"UNREACHABLE", "STARTING", "HEALING"}:
+        return ()  # it is about to serve through the other members, and must then be drained first
     condition = f"if the store member's log reports damaged data in nodes/{row.index}/store:"
     return repairs.replacement(observed, row.index, condition)
 
@@ -184,7 +203,7 @@ def unreachable_ports(observed: Observations) -> Iterator[Finding]:
     for problem in _problems(observed, "token_issuer"):
         node = problem.index
         if not observed.rows[node].is_here:
-            steps: tuple[Step, ...] = (repairs.status_on(node), _OPEN_PORT)
+            steps: tuple[Step, ...] = (repairs.status_on(node), _ELSE_OPEN_PORT)
         elif observed.is_paused("token_issuer", node) or observed.cloud_failures:
             continue
         else:

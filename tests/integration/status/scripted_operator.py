@@ -171,7 +171,7 @@ class Operator:
         if done.returncode:  # on a busy machine, a lease can lapse between the status and the command
             advice = self._first_advice()
             if not advice or advice[1][0] != step:
-                report_retry(f"{shlex.join(step['command'])} after the state had changed")
+                report_retry(f"{shlex.join(step['command'])} after the state had changed: {done.stderr!r}")
                 self.actions.remove(step)
                 return
             raise WrongAdvice(f"the step fails: {step}: {done.stdout}{done.stderr}")

@@ -30,6 +30,8 @@ from hsm_pool.client.connection import load_connection
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError
 from hsm_pool.node.process_control.process_facts import signal_own
+from hsm_pool.partition.audit.checkpoint import Note
+from hsm_pool.partition.audit.witness import read_peers
 from hsm_pool.partition.runtime import backup_keys
 from hsm_pool.tools.chaos.faults import FAULTS
 from hsm_pool.tools.chaos.moved_clock import moved_clock
@@ -145,6 +147,21 @@ def damage_file(name, way, site, rng):
         file.write_bytes(content)
         file.chmod(before.st_mode)
         os.chown(file, before.st_uid, before.st_gid)
+
+    return {"FILE_DAMAGED": restore}
+
+
+def lose_keys_of_shared_processes(site, _):
+    """Each of two machines has a fault whose cause only it can see, and sees the other's symptom."""
+    losses = {"controller": (0, "fabric/controller.key"), "issuer": (2, "token-issuer/issuer.key")}
+    files = {index: site.directory(index) / name for index, name in losses.values()}
+    for what, (index, _) in losses.items():
+        files[index].rename(site.home / f"lost-key-{index}")
+        site.run(f"mhsm kill {index} --what {what} --data-dir {site.directory(index)}")
+
+    def restore(steps):
+        index = steps[0]["machine"]
+        (site.home / f"lost-key-{index}").rename(files[index])
 
     return {"FILE_DAMAGED": restore}
 
@@ -365,10 +382,19 @@ def roll_back_audit_log(site, rng):
         copy(audit, site.home / "older-audit")
     with site.client(index) as client:
         client.get_key("keys/first")
-    site.use("mhsm audit verify")  # has the new records cosigned
+    size = site.rows()[index]["audit_records"]
+    witnessed = site.node_directory((index + 1) % len(ALL)) / "audit/peers.json"
+
+    def is_cosigned():
+        entries = read_peers(witnessed) if witnessed.exists() else []
+        checkpoints = [Note.parse(entry["checkpoint"]).checkpoint for entry in entries]
+        return any(each.partition == index and each.size >= size for each in checkpoints)
+
+    until(is_cosigned, 30, "a peer has cosigned the new record")
     site.use("mhsm down")
     copy(site.home / "older-audit", audit)
     site.start()
+    site.create_key("after-the-copy")  # only a new record is sent to the peers
 
     def begin_a_new_log(_):
         site.use("mhsm down")
@@ -479,6 +505,13 @@ _STATES = (
     _file("pki/peer.key", "missing", "FILE_DAMAGED"),
     _file("pki/client.crt", "empty", "FILE_DAMAGED"),
     _file("node.json", "truncated", "FILE_DAMAGED"),
+    State(
+        "shared-keys-missing",
+        lose_keys_of_shared_processes,
+        "FILE_DAMAGED CONTROLLER_SILENT PROCESS_FAILING",
+        **_THREE,
+        **_UNATTENDED,
+    ),
     State("port-in-use", occupy_port, "PROCESS_FAILING", Stage.NEEDS_HEALTHY_POOL),
     State("closed-port", close_agent_ports, "PORT_UNREACHABLE", needs_namespace=True, **_THREE),
     State("one-wrong-clock", partial(shift_clocks, (0, 0, 60_000)), "CLOCK_SKEW", **_THREE, **_UNATTENDED),

@@ -19,7 +19,8 @@ GATE = (
     Incident("OneMachine", False, ("two-members-paused",)),
     Incident("OneMachine", False, ("copied-while-running",)),
 )
-PAIRS = 100
+PAIRS = 110
+"""Each test has its own seed, so about five pairs occur twice."""
 
 
 def marks_of(incident):

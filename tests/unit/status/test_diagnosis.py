@@ -227,3 +227,24 @@ def test_a_machine_that_sees_only_its_own_damage_first_refers_to_the_other():
 def test_a_node_that_works_despite_a_damaged_file_allows_another_replacement():
     observed = observe("serving", "quarantined", files=damaged("nodes/0/partition/incarnation"))
     assert advice(observed) == ["mhsm-fabric replace 1"]
+
+
+@pytest.mark.parametrize(
+    ("name", "symptom"),
+    [
+        ("fabric/controller.key", {"controller_runs": False}),
+        ("fabric/controller.key", {"controller_silent_seconds": 21}),
+        ("token-issuer/issuer.key", {"cloud_failures": {"cloud_process": "it exits"}}),
+    ],
+)
+@pytest.mark.parametrize("elsewhere", ["fabric_controller", "token_issuer"])
+def test_a_file_that_keeps_a_process_down_precedes_other_machines(name, symptom, elsewhere):
+    running = observe(machines=3, files=damaged(name), health=health(elsewhere), controller_runs=True)
+    assert diagnose(running)[-1].code is Code.FILE_DAMAGED
+    assert diagnose(replace(running, **symptom))[0].code is Code.FILE_DAMAGED
+
+
+@pytest.mark.parametrize("state", ["UNREACHABLE", "STARTING", "HEALING"])
+def test_a_partition_that_is_about_to_serve_is_not_replaced_without_a_drain(state):
+    starting = {"state": state, "failures": {"store_member": 4}}
+    assert advice(observe("serving", starting, health=health("store_member")))[0] == WAIT
