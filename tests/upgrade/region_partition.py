@@ -14,6 +14,13 @@ from hsm_pool.partition.store import codec
 from hsm_pool.partition.store.sealing import PoolKeys
 
 
+class Unpickler(pickle.Unpickler):
+    """Finds the checkout's classes under the names that their modules have in the release."""
+
+    def find_class(self, module, name):
+        return super().find_class(module.replace(".common.keys.", ".common."), name)
+
+
 def respond(secret, stored, now_ms, method, argument):
     keys = PoolKeys("pool", SecretBytes(secret))
     records = [codec.decode(*each) for each in stored]
@@ -34,5 +41,5 @@ def respond(secret, stored, now_ms, method, argument):
 if __name__ == "__main__":
     assert not hasattr(exchange, "written_versions"), "this must be the released program"
     while sys.stdin.buffer.peek():
-        pickle.dump(respond(*pickle.load(sys.stdin.buffer)), sys.stdout.buffer)  # noqa: S301
+        pickle.dump(respond(*Unpickler(sys.stdin.buffer).load()), sys.stdout.buffer)
         sys.stdout.buffer.flush()

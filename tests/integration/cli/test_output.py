@@ -168,6 +168,7 @@ def test_status_watch_flushes_each_update_to_a_pipe(monkeypatch: pytest.MonkeyPa
 
     monkeypatch.setattr(status_command, "inspect", lambda *_: Report(Observations([]), [], None))
     monkeypatch.setattr(status_command, "_lines", lambda *_, **__: [])
+    monkeypatch.setattr(status_command.RecentFiles, "read", lambda *_: None)
     monkeypatch.setattr(status_command.time, "sleep", pause)
     # Output that is not flushed does not reach the pipe.
     monkeypatch.setattr(status_command.sys, "stdout", io.TextIOWrapper(pipe))
