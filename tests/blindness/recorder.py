@@ -98,5 +98,5 @@ def install() -> None:
     grpc.secure_channel = secure_channel
 
 
-if __name__ == "sitecustomize" and sys.orig_argv[1:3] == ["-m", "fabric_controller"]:
+if __name__ == "sitecustomize" and " -m fabric_controller " in " ".join(sys.orig_argv):
     install()
