@@ -6,7 +6,6 @@ A control is a file, so it outlasts a restart. The supervisors and the link appl
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
@@ -14,6 +13,7 @@ from pathlib import Path
 from typing import Any, Final, Literal
 
 from hsm_pool.client import real_clock
+from hsm_pool.client.waiting import wait_until
 from hsm_pool.common.files.atomic_write import remove_durably, write_atomically
 from hsm_pool.common.files.regular_files import read_own_file
 from hsm_pool.data_directory import nested_pools
@@ -31,7 +31,6 @@ FIRMWARE_FLOOR: Final = "firmware floor"
 _FILE_BYTES_MAX: Final = 64 * 1024
 _WAIT_SECONDS: Final = 60.0
 _COUNT_SECONDS: Final = 3.0
-_POLL_SECONDS: Final = 0.05
 
 Condition = Literal["running", "stopped", "lost"]
 
@@ -154,8 +153,8 @@ class RegionFiles:
         if condition(pool) == "running":
             self.count_file.touch()
             now = real_clock.time()
-            with suppress(ControlFailed):  # let the link count the changes that were made before this call
-                _wait(lambda: self._sides(pool)[0].observed_at > now, "", _COUNT_SECONDS)
+            # Let the link count the changes that were made before this call.
+            wait_until(lambda: self._sides(pool)[0].observed_at > now, _COUNT_SECONDS)
             self.count_file.unlink(missing_ok=True)
         write_atomically(pool / STOPPED_FILE, b"")
         _wait(lambda: _is_down(pool) is True, "the region did not stop")
@@ -284,9 +283,6 @@ def _read(file: Path) -> Any:
     return json.loads(read_own_file(file, _FILE_BYTES_MAX))
 
 
-def _wait(is_done: Callable[[], bool], failure: str, seconds: float = _WAIT_SECONDS) -> None:
-    deadline = real_clock.monotonic() + seconds
-    while not is_done():
-        if real_clock.monotonic() > deadline:
-            raise ControlFailed(f"{failure} within {seconds:.0f} s; check that the pool is running")
-        time.sleep(_POLL_SECONDS)
+def _wait(is_done: Callable[[], bool], failure: str) -> None:
+    if not wait_until(is_done, _WAIT_SECONDS):
+        raise ControlFailed(f"{failure} within {_WAIT_SECONDS:.0f} s; check that the pool is running")

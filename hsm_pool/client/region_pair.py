@@ -23,6 +23,7 @@ from hsm_pool.client.errors import CallIndefinite, ClientError
 from hsm_pool.client.messages import message
 from hsm_pool.client.region_files import ControlFailed, Observation, RegionFiles, condition
 from hsm_pool.client.transport import channels
+from hsm_pool.client.waiting import wait_until
 from hsm_pool.common import durations, timestamps
 from hsm_pool.common.azure import region
 from hsm_pool.data_directory import hsm_routes
@@ -332,12 +333,7 @@ class RegionPair:
         return self._await_report(lambda report: side(report) >= latest)
 
     def _await_report(self, is_current: Callable[[region_files.LinkReport], bool]) -> bool:
-        deadline = real_clock.monotonic() + _REPORT_SECONDS
-        while not is_current(self._files.report()):
-            if real_clock.monotonic() > deadline:
-                return False
-            time.sleep(_POLL_SECONDS)
-        return True
+        return wait_until(lambda: is_current(self._files.report()), _REPORT_SECONDS)
 
     @staticmethod
     def _lost_changes(loss: region_files.Loss, *, is_exact: bool) -> LostChanges:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import socket
-import time
 from pathlib import Path
 from typing import Final
+
+from hsm_pool.client.waiting import wait_until
 
 _POLL_SECONDS: Final = 0.1
 
@@ -22,9 +23,4 @@ def is_listening(path: Path) -> bool:
 
 def await_server(path: Path, seconds: float) -> bool:
     """Wait up to ``seconds`` for a server to accept connections; return whether it does."""
-    until = time.monotonic() + seconds
-    while not is_listening(path):
-        if time.monotonic() > until:
-            return False
-        time.sleep(_POLL_SECONDS)
-    return True
+    return wait_until(lambda: is_listening(path), seconds, _POLL_SECONDS)

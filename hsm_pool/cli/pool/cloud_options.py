@@ -16,6 +16,7 @@ from hsm_pool.cli.common.exit_codes import UNREACHABLE, fail
 from hsm_pool.cli.common.options import EXISTING_FILE, Decorator, combine
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.client.connection import Connection, GatewayConnection, NotAClientDirectory, load_running
+from hsm_pool.client.waiting import attempts
 from hsm_pool.cloud.routing import routes
 from hsm_pool.common.azure import microsoft_applications
 from hsm_pool.data_directory import cloud_settings, development_client
@@ -208,19 +209,18 @@ def refuse_hosted(directory: Path) -> None:
 
 def await_hosted_pools(directory: Path, first_pool_name: str, timeout_seconds: int) -> None:
     """Wait for the Managed HSMs that Resource Manager created, and warn of each that does not start."""
-    deadline, announced = time.monotonic() + timeout_seconds, False
-    while True:
+    announced = False
+    for is_last in attempts(timeout_seconds, _HOSTED_POLL_SECONDS):
         hsms = routes.read(directory / routes.FILE).hsms
         others = {name: hsm.status for name, hsm in hsms.items() if name != first_pool_name.lower()}
         starting = [name for name, status in others.items() if status == "starting"]
         for name, hsm in hsms.items():
             starting += [f"{name} in {region.name}" for region in hsm.regions if region.is_starting]
-        if not starting or time.monotonic() > deadline:
+        if not starting or is_last:
             break
         if not announced:
             announced = True
             echo(f"waiting for the other Managed HSMs: {', '.join(starting)}", err=True)
-        time.sleep(_HOSTED_POLL_SECONDS)
     for name, status in others.items():
         if status in {"starting", "failed"}:
             log = cloud_settings.hosted_directory(directory, name).with_name(f"{name}.log")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import signal
-import time
 from pathlib import Path
 
 import click
@@ -14,6 +13,7 @@ from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.common.suggestions import given_data_directory
 from hsm_pool.client.connection import NoConnection, load_running
+from hsm_pool.client.waiting import wait_until
 from hsm_pool.data_directory.pool_files import DirectoryRefused, local_nodes, pool_settings
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.process_control.process_facts import (
@@ -57,11 +57,11 @@ def down(data_dir: Path, as_json: bool) -> None:
         cloud_options.refuse_hosted(directory)
     if process_id is not None:
         signal_own(process_id, signal.SIGTERM, directory)
-        deadline = time.monotonic() + _DOWN_SECONDS
-        while supervisor_process_id(directory) == process_id:  # mhsm up may start the next one at once
-            if time.monotonic() > deadline:
-                fail(f"the supervisor (process {process_id}) did not stop in time", "mhsm down")
-            time.sleep(_POLL_SECONDS)
+        # mhsm up may start the next supervisor at once.
+        if not wait_until(
+            lambda: supervisor_process_id(directory) != process_id, _DOWN_SECONDS, _POLL_SECONDS
+        ):
+            fail(f"the supervisor (process {process_id}) did not stop in time", "mhsm down")
     report(
         {"was_running": process_id is not None, "data_directory": str(directory)},
         as_json=as_json,

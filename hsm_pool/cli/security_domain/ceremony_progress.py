@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import shlex
-import time
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from hsm_pool.cli.common.exit_codes import LOCKED, fail
 from hsm_pool.cli.common.terminal import echo
+from hsm_pool.client.waiting import attempts
 from hsm_pool.errors import MHSMError
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.status.ceremonies import purpose
@@ -88,9 +88,8 @@ def await_unlocked(pool: Pool, ceremony: security_domain_pb2.Ceremony) -> None:
     recovery = ceremony.purpose == security_domain_pb2.CEREMONY_PURPOSE_RECOVERY
     if not ceremony.complete or not recovery or ceremony.new_pool:
         return
-    index, until = ceremony.partition_index, time.monotonic() + _UNLOCKED_SECONDS
-    drained = False
-    while time.monotonic() < until:
+    index = ceremony.partition_index
+    for _ in attempts(_UNLOCKED_SECONDS, _POLL_SECONDS):
         try:
             status = pool.partition_status(index)
         except MHSMError:
@@ -106,9 +105,7 @@ def await_unlocked(pool: Pool, ceremony: security_domain_pb2.Ceremony) -> None:
                 "if all partitions are quarantined, see mhsm help recovery",
                 LOCKED,
             )
-        drained = status.state == enclave_pb2.PARTITION_STATE_DRAINED
-        time.sleep(_POLL_SECONDS)
-    if drained:  # and no controller has resumed it meanwhile
+    if status.state == enclave_pb2.PARTITION_STATE_DRAINED:  # and no controller has resumed it meanwhile
         fail(
             f"the quorum is complete, but partition {index} is drained: it serves no clients and sends no "
             "keys to the other partitions",

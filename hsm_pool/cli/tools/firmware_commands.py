@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import tempfile
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime
@@ -27,6 +26,7 @@ from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.common.suggestions import given_data_directory, quote
 from hsm_pool.cli.common.terminal import echo
+from hsm_pool.client.waiting import attempts
 from hsm_pool.common import timestamps
 from hsm_pool.common.files.file_locks import try_lock
 from hsm_pool.common.files.moved_directory import is_same_file
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from hsm_pool.partition.firmware.published_images import Published
     from hsm_pool.tools.firmware_repository import Repository
 
-_LOCK_ATTEMPTS_MAX = 20
+_LOCK_SECONDS = 2.0
 _LOCK_POLL_SECONDS = 0.1
 _DIRECTORY = click.Path(exists=True, file_okay=False, path_type=Path)
 _repository = click.option(
@@ -125,12 +125,11 @@ def release(
 
 @contextmanager
 def _exclusive(path: Path) -> Iterator[None]:
-    for _ in range(_LOCK_ATTEMPTS_MAX):  # an automatic renewal holds the lock briefly
+    for _ in attempts(_LOCK_SECONDS, _LOCK_POLL_SECONDS):  # an automatic renewal holds the lock briefly
         with try_lock(path) as lock:
             if lock is not None:
                 yield
                 return
-        time.sleep(_LOCK_POLL_SECONDS)
     fail("another command is publishing firmware", "wait for it to finish, and try again")
 
 

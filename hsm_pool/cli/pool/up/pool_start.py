@@ -17,6 +17,7 @@ from hsm_pool.cli.pool.up.supervisor_launcher import SupervisorLauncher, make_pa
 from hsm_pool.client import region_files
 from hsm_pool.client.command_failures import STILL_STARTING
 from hsm_pool.client.connection import NoConnection, PoolElsewhere, load_connection
+from hsm_pool.client.waiting import attempts, wait_until
 from hsm_pool.common.settings import listened_on
 from hsm_pool.data_directory import cloud_settings
 from hsm_pool.limits import START_SECONDS_DEFAULT
@@ -244,15 +245,15 @@ class PoolStart:
 
     def _await_lock(self) -> None:
         """Leave a supervisor running only if it has locked the directory, by which ``mhsm down`` finds it."""
-        deadline = time.monotonic() + _LOCK_SECONDS
-        while self._process and not self._is_supervised():
+        for is_last in attempts(_LOCK_SECONDS, _POLL_SECONDS):
+            if not self._process or self._is_supervised():
+                return
             self._check_supervisor()
-            if self._process and time.monotonic() > deadline:
+            if self._process and is_last:
                 self._process.kill()  # it has started nothing yet
                 self._process.wait()
                 raise NotStarted("the supervisor did not start in time, and was stopped", _WAIT_LONGER)
             self.on_progress("the supervisor is being started")
-            time.sleep(_POLL_SECONDS)
 
     def _network_problems(self) -> list[str]:
         """Describe the failed links and etcd members that may keep one machine of three from starting."""
@@ -322,11 +323,11 @@ class PoolStart:
         if supervisor:
             supervisor.send_signal(signal.SIGUSR1)
         yield
-        deadline = time.monotonic() + _CONTROLLER_SECONDS
-        while supervisor and time.monotonic() < deadline:
-            if partition_states.last_observed(self._directory / "fabric"):
-                return
-            time.sleep(_EARLY_POLL_SECONDS)
+        if supervisor:
+            fabric = self._directory / "fabric"
+            wait_until(
+                lambda: partition_states.last_observed(fabric), _CONTROLLER_SECONDS, _EARLY_POLL_SECONDS
+            )
 
     def _await_ports(self) -> None:
         endpoints = ports.endpoints_in(self._directory)
