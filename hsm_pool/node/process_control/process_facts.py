@@ -20,6 +20,7 @@ from hsm_pool.client.connection import (
     is_locked,
     load_connection,
 )
+from hsm_pool.client.waiting import attempts
 from hsm_pool.node.process_control import pidfd
 from hsm_pool.node.process_control.processes import HIDDEN, state_of
 
@@ -39,7 +40,6 @@ _GENERATIONS = 3
 """Depth of the process tree below the supervisor: two processes of bubblewrap, then the controller."""
 _EXIT_SECONDS = 0.25
 _STOP_SECONDS = 10.0
-_STOP_POLL_SECONDS = 0.05
 _LOCK_HOLDER = re.compile(r": FLOCK +ADVISORY +WRITE +(\d+) +\w+:\w+:(\d+) ")
 """Matches the process id and the inode in a line of /proc/locks."""
 
@@ -141,13 +141,14 @@ def stop_pool(directory: Path) -> None:
     """Stop a pool, and any ``mhsm up`` that is still starting it. Kill them if they do not exit in time."""
     for number in (signal.SIGTERM, signal.SIGKILL):
         signaled: set[int] = set()
-        deadline = time.monotonic() + _STOP_SECONDS
-        while (remaining := _pool_starters(directory)) and time.monotonic() < deadline:
+        for is_last in attempts(_STOP_SECONDS):
+            remaining = _pool_starters(directory)
+            if not remaining or is_last:
+                break
             for process_id in remaining - signaled:
                 with suppress(ProcessLookupError):
                     os.kill(process_id, number)
             signaled |= remaining
-            time.sleep(_STOP_POLL_SECONDS)
 
 
 def _pool_starters(directory: Path) -> set[int]:

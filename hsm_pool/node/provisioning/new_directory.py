@@ -5,12 +5,12 @@ from __future__ import annotations
 import os
 import secrets
 import shutil
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
+from hsm_pool.client.waiting import attempts
 from hsm_pool.common.files.atomic_write import create_directories, fsync_path, publish
 from hsm_pool.common.files.file_locks import try_lock
 from hsm_pool.data_directory.pool_files import DirectoryRefused, is_pool
@@ -18,7 +18,6 @@ from hsm_pool.data_directory.pool_files import DirectoryRefused, is_pool
 _BUILDING: Final = ".mhsm-building"
 BUILT: Final = ".mhsm-built"
 _LOCK_SECONDS: Final = 60.0
-_POLL_SECONDS: Final = 0.05
 
 
 @contextmanager
@@ -86,11 +85,9 @@ def _move_up(directory: Path) -> None:
 
 @contextmanager
 def _locked(directory: Path) -> Iterator[None]:
-    deadline = time.monotonic() + _LOCK_SECONDS
-    while time.monotonic() < deadline:
+    for _ in attempts(_LOCK_SECONDS):
         with try_lock(directory) as lock:
             if lock is not None:
                 yield
                 return
-        time.sleep(_POLL_SECONDS)
     raise DirectoryRefused(f"another process has locked {directory} for {_LOCK_SECONDS:.0f} s")

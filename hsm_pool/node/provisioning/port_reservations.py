@@ -12,13 +12,13 @@ import fcntl
 import json
 import os
 import stat
-import time
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from hsm_pool.client.waiting import attempts
 from hsm_pool.common.files.atomic_write import write_atomically
 from hsm_pool.common.files.regular_files import read_own_file
 from hsm_pool.node.provisioning import new_directory
@@ -104,14 +104,12 @@ def _lock(directory: Path, stack: ExitStack) -> None:
     status = os.fstat(descriptor)
     if status.st_uid != os.geteuid() or status.st_mode & (stat.S_IWGRP | stat.S_IWOTH):
         raise PermissionError(f"{directory} must belong to this user and not be writable by others")
-    deadline = time.monotonic() + _LOCK_SECONDS
-    while True:
+    for is_last in attempts(_LOCK_SECONDS, _LOCK_POLL_SECONDS):
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            if time.monotonic() > deadline:
+            if is_last:
                 raise
-            time.sleep(_LOCK_POLL_SECONDS)
         else:
             return
 

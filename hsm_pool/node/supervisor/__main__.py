@@ -15,12 +15,12 @@ import argparse
 import fcntl
 import os
 import sys
-import time
 from collections.abc import Sequence
 from pathlib import Path
 
 from hsm_pool.client import region_files
 from hsm_pool.client.connection import SUPERVISOR_LOCK
+from hsm_pool.client.waiting import attempts
 from hsm_pool.common import logs
 from hsm_pool.common.files.atomic_write import remove_durably
 from hsm_pool.data_directory.pool_files import DirectoryRefused, record_version
@@ -117,15 +117,13 @@ def _lock(directory: Path) -> None:
     supervisor is running.
     """
     lock = os.open(directory / SUPERVISOR_LOCK, os.O_RDWR | os.O_CREAT, 0o600)
-    deadline = time.monotonic() + _LOCK_SECONDS
-    while True:
+    for is_last in attempts(_LOCK_SECONDS, _LOCK_POLL_SECONDS):
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             break
         except BlockingIOError:
-            if time.monotonic() > deadline:
+            if is_last:
                 sys.exit("supervisor: this pool is running already")
-            time.sleep(_LOCK_POLL_SECONDS)
     os.ftruncate(lock, 0)
     os.write(lock, str(os.getpid()).encode())
 

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from hsm_pool import limits
+from hsm_pool.client.waiting import wait_until
 from hsm_pool.common import logs
 from hsm_pool.node.etcd import store_member
 from hsm_pool.node.files import damage
@@ -116,9 +117,9 @@ class PoolProcesses:
             child.process = None
             child.failures = 0
             child.start_at = time.monotonic()
-        deadline = time.monotonic() + _KILL_SECONDS
-        while any(map(is_running, filter(None, descendants))) and time.monotonic() < deadline:
-            time.sleep(_KILL_POLL_SECONDS)
+        wait_until(
+            lambda: not any(map(is_running, filter(None, descendants))), _KILL_SECONDS, _KILL_POLL_SECONDS
+        )
         if self._pool.shared_port:
             for index in self._pool.indexes:
                 self._pool.shared_port.stop_listening(index)
