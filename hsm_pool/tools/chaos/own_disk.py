@@ -7,9 +7,10 @@ import os
 import shutil
 import struct
 import subprocess
-import time
 from pathlib import Path
 from typing import Final
+
+from hsm_pool.client.waiting import attempts
 
 SIZE_BYTES: Final = 16 * 1024**3
 """Size of the image. It is sparse, so it uses only as much space as the pool writes."""
@@ -65,14 +66,12 @@ class OwnDisk:
 
     def unmount(self) -> None:
         """Unmount the disk, retrying while killed processes release it."""
-        until = time.monotonic() + _BUSY_SECONDS
-        while True:
+        for is_last in attempts(_BUSY_SECONDS):
             try:
                 _run("umount", str(self.directory))
             except RuntimeError:
-                if time.monotonic() > until:
+                if is_last:
                     raise
-                time.sleep(0.05)
             else:
                 return
 

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Sequence
 from typing import Final
 
-from hsm_pool.client import real_clock
 from hsm_pool.client.connection import Connection
+from hsm_pool.client.waiting import wait_until
 from hsm_pool.node.readiness import read_metrics
 
 _TIMEOUT_SECONDS: Final = 10.0
-_POLL_SECONDS: Final = 0.05
 _NO_WRITES: Final = {
     f'mhsm_calls_{state}{{kind="{kind}"}} 0.0'
     for state in ("running", "waiting")
@@ -26,9 +24,4 @@ def is_writing(connection: Connection) -> bool:
 
 def await_writes(connections: Sequence[Connection]) -> bool:
     """Wait until none of these pools serves a write. Return False after a timeout."""
-    deadline = real_clock.monotonic() + _TIMEOUT_SECONDS
-    while any(map(is_writing, connections)):
-        if real_clock.monotonic() > deadline:
-            return False
-        time.sleep(_POLL_SECONDS)
-    return True
+    return wait_until(lambda: not any(map(is_writing, connections)), _TIMEOUT_SECONDS)

@@ -5,7 +5,8 @@ from __future__ import annotations
 import random
 from typing import Final
 
-from hsm_pool.tools.chaos.faults.effects import wait_until
+from hsm_pool.client.waiting import wait_until
+from hsm_pool.tools.chaos.faults.effects import STATUS_POLL_SECONDS
 from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault
 from hsm_pool.tools.chaos.under_test import PARTITIONS, PoolUnderTest, serves
 
@@ -17,7 +18,11 @@ def _drain(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     affected = [index for index, status in enumerate(pool.statuses()) if not serves(status)]
     index = rng.choice(affected or PARTITIONS)
     # A partition that is restarting accepts the command once it has loaded the store.
-    wait_until(lambda: any(each and each.applied_sequence for each in pool.statuses([index])), _START_SECONDS)
+    wait_until(
+        lambda: any(each and each.applied_sequence for each in pool.statuses([index])),
+        _START_SECONDS,
+        STATUS_POLL_SECONDS,
+    )
     is_drained = pool.fabric("drain", str(index)).returncode == 0
     return ActiveFault(
         f"partition {index}",

@@ -3,28 +3,21 @@
 from __future__ import annotations
 
 import signal
-import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 from hsm_pool.client import audit_calls, real_clock
+from hsm_pool.client.waiting import attempts
 from hsm_pool.errors import AuditUnavailable, MHSMError
 from hsm_pool.node.process_control.processes import is_running, state_of
 from hsm_pool.tools.chaos.under_test import PoolUnderTest, status_of
 from mhsm.audit.v1 import audit_pb2
 
+STATUS_POLL_SECONDS: Final = 0.25
 _SIGNAL_SECONDS: Final = 10.0
 _POLL_SECONDS: Final = 0.005
-_STATUS_POLL_SECONDS: Final = 0.25
 _CALL_SECONDS: Final = 2.0
 _ROUNDING_SECONDS: Final = 0.002
-
-
-def wait_until(condition: Callable[[], bool], seconds: float) -> None:
-    """Poll a condition that another fault may keep false, and return after ``seconds`` at the latest."""
-    deadline = real_clock.monotonic() + seconds
-    while not condition() and real_clock.monotonic() < deadline:
-        time.sleep(_STATUS_POLL_SECONDS)
 
 
 def signal_took_effect(process_id: int | None, number: signal.Signals) -> bool:
@@ -34,14 +27,12 @@ def signal_took_effect(process_id: int | None, number: signal.Signals) -> bool:
     """
     if process_id is None:
         return False
-    deadline = real_clock.monotonic() + _SIGNAL_SECONDS
-    while is_running(process_id):
+    for _ in attempts(_SIGNAL_SECONDS, _POLL_SECONDS):
+        if not is_running(process_id):
+            return number == signal.SIGKILL
         if number == signal.SIGSTOP and state_of(process_id) in {"T", "t"}:
             return True
-        if real_clock.monotonic() > deadline:
-            return False
-        time.sleep(_POLL_SECONDS)
-    return number == signal.SIGKILL
+    return False
 
 
 def have_exited(process_ids: Sequence[int | None]) -> bool:

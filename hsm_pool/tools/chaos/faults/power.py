@@ -8,8 +8,9 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import Final
 
+from hsm_pool.client.waiting import wait_until
 from hsm_pool.tools.chaos.faults.disks import needs_replaceable_partition, replace_partition, replaceable
-from hsm_pool.tools.chaos.faults.effects import have_exited, wait_until
+from hsm_pool.tools.chaos.faults.effects import STATUS_POLL_SECONDS, have_exited
 from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault, not_injected
 from hsm_pool.tools.chaos.faults.links import needs_hosts
 from hsm_pool.tools.chaos.on_hosts import SOURCES, PoolOnHosts
@@ -50,11 +51,13 @@ def _outage(pool: PoolOnHosts, order: list[int]) -> ActiveFault:
 
     def end() -> None:
         pool.boot(first)
-        wait_until(lambda: any(pool.statuses([first])), _START_SECONDS)
+        wait_until(lambda: any(pool.statuses([first])), _START_SECONDS, STATUS_POLL_SECONDS)
         pool.boot(second)
-        wait_until(lambda: any(pool.statuses([second])), _START_SECONDS)
+        wait_until(lambda: any(pool.statuses([second])), _START_SECONDS, STATUS_POLL_SECONDS)
         # Two hosts are a quorum. Let the clients see what they serve without the third.
-        wait_until(lambda: any(map(serves, pool.statuses([first, second]))), _LAST_HOST_SECONDS)
+        wait_until(
+            lambda: any(map(serves, pool.statuses([first, second]))), _LAST_HOST_SECONDS, STATUS_POLL_SECONDS
+        )
         time.sleep(_SERVE_SECONDS)
         pool.boot(last)
 
