@@ -13,7 +13,7 @@ import pytest
 
 from hsm_pool.cli.common.exit_codes import NO_VERDICT
 from hsm_pool.tools.chaos import hosts as module
-from hsm_pool.tools.chaos import on_hosts
+from hsm_pool.tools.chaos import machine_set, on_hosts
 from hsm_pool.tools.chaos.faults.effects import signal_took_effect
 from hsm_pool.tools.chaos.hosts import BRIDGE, Hosts, NoHosts
 from tests.support.running_pool import ROOT, until
@@ -139,9 +139,9 @@ def test_a_link_fault_is_observed_only_if_it_meets_traffic(hosts: Hosts, fault) 
 
 def test_a_hosts_process_is_signaled_without_any_program(hosts: Hosts, tmp_path, monkeypatch) -> None:
     process_id = int(subprocess.check_output(hosts.command(2, ["sh", "-c", "sleep 1000 >&- & echo $!"])))
-    monkeypatch.setattr(on_hosts, "supervisor_process_id", lambda _: process_id)
+    monkeypatch.setattr(machine_set, "supervisor_process_id", lambda _: process_id)
     monkeypatch.setenv("PATH", str(tmp_path))
-    pool = on_hosts.PoolOnHosts(hosts, tmp_path)
+    pool = on_hosts.PoolOnHosts(machine_set.MachineSet(tmp_path, hosts))
     assert pool.signal_on_node(0, process_id, signal.SIGKILL) is None
     for number in (signal.SIGSTOP, signal.SIGKILL):
         assert signal_took_effect(pool.signal_on_node(2, process_id, number), number)

@@ -19,6 +19,7 @@ from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault
 from hsm_pool.tools.chaos.gate import Gate
 from hsm_pool.tools.chaos.idle import IdlePeriods, LoadNotPaused
 from hsm_pool.tools.chaos.injector import FaultInjector
+from hsm_pool.tools.chaos.machine_set import MachineSet
 from hsm_pool.tools.chaos.observations import Findings, Observations
 from hsm_pool.tools.chaos.on_hosts import PoolOnHosts
 from hsm_pool.tools.chaos.plan import Plan, PlanRefused
@@ -211,7 +212,7 @@ def test_sleep_is_unknown_on_simulated_hosts(monkeypatch: pytest.MonkeyPatch, tm
     monkeypatch.setattr(PoolOnHosts, "connection", connection)
     monkeypatch.setattr(under_test, "_metrics", refuse)
     assert under_test.PoolUnderTest(tmp_path).is_asleep() is False
-    assert PoolOnHosts(cast("Any", None), tmp_path).is_asleep() is None
+    assert PoolOnHosts(MachineSet(tmp_path)).is_asleep() is None
 
 
 def test_the_report_counts_and_describes_the_periods() -> None:
