@@ -1,14 +1,12 @@
-"""A three-machine pool on three loopback addresses, operated with the commands of machines.md."""
+"""A three-machine pool on loopback addresses, and the scenarios in which it loses power or disks."""
 
 from __future__ import annotations
 
 import json
 import os
-import shlex
 import shutil
 import signal
 import subprocess
-import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
@@ -19,25 +17,19 @@ from hsm_pool.cli.common.exit_codes import UNREACHABLE
 from hsm_pool.client.connection import load_connection
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import KeyNotFound, KeyNotUsable, MHSMError
-from hsm_pool.node.process_control.process_facts import signal_own
 from hsm_pool.node.provisioning import ports
 from mhsm.keys.v1 import keys_pb2
-from tests.support import forked_cli
+from tests.support.operated_machines import ALL, OperatedMachines, creation_commands
 from tests.support.running_pool import RetryingPool, until
-from tests.upgrade.stored_pool import ACTIVATION, share
+from tests.upgrade.stored_pool import share
 
-ALL = (0, 1, 2)
 _PORTS = 12
-_IDENTITY = ("pool.json", "pki", "clients", "fabric", "token-issuer")
-_NODE_IDENTITY = ("pki", "platform", "owner", "node.json", "partition.json", "firmware/root.json")
 
 
 def creation(*options):
     """Return the commands that create the pool's directories and its officers."""
-    addresses = " ".join(f"--address 127.0.0.{index + 1}" for index in ALL)
-    port = ports.free_ports(_PORTS)[0]
-    create = f"mhsm machines create {addresses} --first-port {port} --output-dir hsm {' '.join(options)}"
-    return create, "mhsm officers make --output-dir officers"
+    addresses = [f"127.0.0.{index + 1}" for index in ALL]
+    return creation_commands(addresses, f"--first-port {ports.free_ports(_PORTS)[0]}", *options)
 
 
 def copy(source, target):
@@ -45,13 +37,10 @@ def copy(source, target):
     subprocess.run(["cp", "-a", "--sparse=always", source, target], check=True)
 
 
-class LoopbackMachines:
-    """The pool in ``home/hsm``. As a context manager, it switches all machines off at the end."""
+class LoopbackMachines(OperatedMachines):
+    """As a context manager, it switches all machines off at the end."""
 
-    def __init__(self, home):
-        self.home = home
-        self.operator = home / "hsm/operator"
-        self.running = set()
+    up_codes = (0, UNREACHABLE)
 
     def __enter__(self):
         return self
@@ -59,50 +48,13 @@ class LoopbackMachines:
     def __exit__(self, *_):
         self.power_off(*self.running)
 
-    def directory(self, index):
-        return self.home / f"hsm/machine-{index}"
-
-    def run(self, line, codes=(0,)):
-        done = forked_cli.run(shlex.split(line)[1:], self.home, fork=True)
-        assert done.returncode in codes, done
-        return done
-
-    def use(self, *lines):
-        for line in lines:
-            self.run(f"{line} --data-dir {self.operator}")
-
-    def fabric(self, line):
-        """Run a command of the controller on the first machine, and confirm it."""
-        words = [*shlex.split(line)[1:], "--data-dir", self.directory(0)]
-        if words[0] == "replace":
-            words.append("--yes")
-        command = [sys.executable, "-m", "fabric_controller", *words]
-        return subprocess.run(command, capture_output=True, text=True, timeout=300, check=False)
-
     def create(self, *options):
         for line in creation(*options):
             self.run(line)
 
-    def activate(self):
-        self.await_states("PROVISIONED")
-        self.use(*ACTIVATION)
-        self.await_states("SERVING")
-
-    def up(self, *indexes, options=""):
-        """Start machines at the same time."""
-        self.running.update(indexes)
-        lines = [f"mhsm up {options} --data-dir {self.directory(index)}" for index in indexes]
-        with ThreadPoolExecutor() as executor:
-            started = list(executor.map(lambda line: self.run(line, (0, UNREACHABLE)), lines))
-        assert not [done for done in started if "is not ready after" in done.stderr]
-        return started
-
     def boot(self, *indexes):
         """Start machines at the same time, without waiting until they are ready."""
-        self.running.update(indexes)
-        lines = [f"mhsm up --start-timeout 1 --data-dir {self.directory(index)}" for index in indexes]
-        with ThreadPoolExecutor() as executor:
-            list(executor.map(lambda line: self.run(line, (0, UNREACHABLE)), lines))
+        self._start_together(indexes, "--start-timeout 1")
         until(
             lambda: all((self.directory(index) / "connection.json").exists() for index in indexes),
             30,
@@ -127,28 +79,9 @@ class LoopbackMachines:
         writers = [*self.node(index).process_ids.values(), connection.fabric_controller["process_id"]]
         with ExitStack() as stack:
             for process_id in filter(None, writers):
-                signal_own(process_id, signal.SIGSTOP, self.directory(index))
-                stack.callback(signal_own, process_id, signal.SIGCONT, self.directory(index))
+                self.signal_process(process_id, signal.SIGSTOP)
+                stack.callback(self.signal_process, process_id, signal.SIGCONT)
             yield
-
-    def copy_identity(self, index, target):
-        names = (*_IDENTITY, *(f"nodes/{index}/{name}" for name in _NODE_IDENTITY))
-        existing = [name for name in names if (self.directory(index) / name).exists()]
-        target.mkdir()
-        subprocess.run(["cp", "-a", "--parents", *existing, target], cwd=self.directory(index), check=True)
-
-    def status(self, options=""):
-        return self.run(f"mhsm status {options} --data-dir {self.operator}", (0, 3, UNREACHABLE))
-
-    def rows(self):
-        return json.loads(self.status("--json").stdout)["partitions"]
-
-    def await_states(self, state, indexes=None):
-        def reached():
-            rows = [row for row in self.rows() if row["index"] in (indexes or self.running)]
-            return all(row["state"] == state and row["fresh"] == (state == "SERVING") for row in rows)
-
-        until(reached, 90, lambda: f"{state}: {self.status()}")
 
     def await_witness(self, index, witness, image):
         """Wait until one machine knows that an image of another machine's disk is outdated."""
@@ -207,8 +140,8 @@ class LoopbackMachines:
         return list(commands)
 
     def replace(self, index):
-        for line in (f"mhsm-fabric drain {index}", f"mhsm-fabric replace {index}"):
-            until(lambda line=line: self.fabric(line).returncode == 0, 90, line)
+        self.retry_fabric(f"mhsm-fabric drain {index}")
+        self.retry_fabric(f"mhsm-fabric replace {index}")
         self.await_states("SERVING")
 
     def client(self, partition=None):

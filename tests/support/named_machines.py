@@ -6,15 +6,11 @@ import json
 import os
 import re
 import select
-import shlex
 import subprocess
-import sys
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from pathlib import Path
 
 from hsm_pool.tools.chaos.hosts import BRIDGE
-from tests.support.loopback_machines import ALL
+from tests.support.operated_machines import ALL, OperatedMachines
 from tests.support.running_pool import ROOT, until
 
 CALL_SECONDS = 90
@@ -29,12 +25,18 @@ def documented(heading):
     return re.findall(r"^ *(mhsm[ -].*)", section.replace("\\\n", ""), re.MULTILINE)
 
 
-class Site:
-    """The pool in ``home/hsm``. Each host has its own /etc/hosts, and clients run beside the hosts."""
+class Site(OperatedMachines):
+    """Each host has its own /etc/hosts, and clients run beside the hosts."""
 
-    def __init__(self, hosts, home):
-        self.hosts = hosts
-        self.home = home
+    variables = (
+        "MHSM_DATA_DIR=hsm/operator",
+        "RESOLV_MULTI=on",
+        "GRPC_DNS_RESOLVER=native",  # c-ares merges the names that share an address in a hosts file
+        "no_proxy=.example",
+    )
+
+    def __init__(self, home, hosts):
+        super().__init__(home, hosts)
         self.records = "127.0.0.1 localhost\n" + "".join(f"{hosts.addresses[i]} h{i}.example\n" for i in ALL)
         for host in (BRIDGE, *ALL):
             self._mount_hosts_file(host)
@@ -47,48 +49,22 @@ class Site:
         records = "".join(f"{address} hsm.example\n" for address in addresses)
         (self.home / f"hosts{BRIDGE}").write_text(self.records + records)
 
-    def command(self, line, host=BRIDGE):
-        variables = [
-            f"PATH={Path(sys.executable).parent}:{os.environ['PATH']}:{HAPROXY.parent}",
-            "MHSM_DATA_DIR=hsm/operator",
-            "RESOLV_MULTI=on",
-            "GRPC_DNS_RESOLVER=native",  # c-ares merges the names that share an address in a hosts file
-            "no_proxy=.example",
-        ]
-        return self.hosts.command(host, ["env", f"--chdir={self.home}", *variables, *shlex.split(line)])
-
-    def run(self, line, host=BRIDGE, codes=(0,)):
-        command = self.command(line, host)
-        done = subprocess.run(command, input="", capture_output=True, text=True, timeout=300, check=False)
-        assert codes is None or done.returncode in codes, f"{line}: {done.stdout}{done.stderr}"
+    def execute(self, index, command):
+        done = super().execute(index, command)
         assert "Invalid toplevel subdomain" not in done.stderr
         return done
 
     def retry(self, line, host=BRIDGE):
         until(lambda: self.run(line, host, None).returncode == 0, 90, lambda: str(self.run(line, host, None)))
 
-    def fabric(self, words):
-        self.retry(f"mhsm-fabric {words} --data-dir hsm/machine-0", 0)
-
     def power_on(self, host):
         self.hosts.power_on(host)
         self._mount_hosts_file(host)
 
-    def up(self, host):
-        self.run(f"mhsm up --data-dir hsm/machine-{host}", host)
-
     def create(self):
         self.run(documented("Create the pool")[0])
-        with ThreadPoolExecutor() as executor:
-            list(executor.map(self.up, ALL))
-        self.await_state("PROVISIONED")
-
-    def await_state(self, state="SERVING", indexes=ALL):
-        def reached():
-            rows = json.loads(self.run("mhsm status --json", codes=None).stdout)["partitions"]
-            return all((rows[i]["state"], rows[i]["fresh"]) == (state, state == "SERVING") for i in indexes)
-
-        until(reached, 90, lambda: str(self.run("mhsm status", codes=None)))
+        self.up(*ALL)
+        self.await_states("PROVISIONED")
 
     @contextmanager
     def off(self, host):
@@ -104,11 +80,11 @@ class Site:
 
     @contextmanager
     def drained(self, host):
-        self.fabric(f"drain {host}")
+        self.retry_fabric(f"mhsm-fabric drain {host}")
         try:
             yield
         finally:
-            self.fabric(f"resume {host}")
+            self.retry_fabric(f"mhsm-fabric resume {host}")
 
     @contextmanager
     def isolated(self, host, others=ALL):
@@ -124,9 +100,8 @@ class Site:
     def program(self):
         """Start ``signing_clients``, and yield a function that signs once with each client."""
         variables = json.loads(self.run("mhsm env --json").stdout)
-        script = shlex.quote(str(ROOT / "tests/support/signing_clients.py"))
         process = subprocess.Popen(
-            self.command(f"python -P {script} hsm/operator"),
+            self.command(["python", "-P", ROOT / "tests/support/signing_clients.py", "hsm/operator"]),
             env=os.environ | variables,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,

@@ -7,16 +7,15 @@ import re
 import shlex
 import subprocess
 import time
-from contextlib import ExitStack
 
 import pytest
 
 from hsm_pool.cli.common.exit_codes import UNREACHABLE
-from hsm_pool.tools.chaos.hosts import BRIDGE, Hosts, NoHosts
-from tests.support.loopback_machines import ALL, copy
+from hsm_pool.tools.chaos.hosts import BRIDGE
+from tests.support.loopback_machines import copy
 from tests.support.named_machines import HAPROXY, MANUAL, Site, documented
+from tests.support.operated_machines import ALL, hosts_or_skip
 from tests.support.running_pool import until
-from tests.upgrade.stored_pool import ACTIVATION
 
 pytest.importorskip("azure.keyvault.keys", reason="Azure's SDK is not installed (scripts/setup azure)")
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full, pytest.mark.needs("azure")]
@@ -56,23 +55,18 @@ except (ssl.SSLError, ConnectionResetError):
 
 @pytest.fixture(scope="module")
 def running_site(tmp_path_factory):
-    with ExitStack() as stack:
-        try:
-            hosts = stack.enter_context(Hosts())
-        except NoHosts as missing:
-            pytest.skip(str(missing))
-        site = Site(hosts, tmp_path_factory.mktemp("site"))
+    with hosts_or_skip() as hosts:
+        site = Site(tmp_path_factory.mktemp("site"), hosts)
         site.create()
-        for line in ("mhsm officers create --output-dir officers", *ACTIVATION):
-            site.run(line)
-        site.await_state()
+        site.run("mhsm officers create --output-dir officers")
+        site.activate()
         site.run("mhsm key create signer --type EC --curve P-256")
         yield site
 
 
 @pytest.fixture
 def site(running_site):
-    running_site.await_state()
+    running_site.await_states("SERVING")
     return running_site
 
 
@@ -104,7 +98,7 @@ def test_programs_sign_in_and_sign_without_the_first_address_of_the_name(site, f
     site.resolve_name_to(*addresses[machine:], *addresses[:machine])
     assert site.run("getent ahosts hsm.example").stdout.split()[0] == addresses[machine]
     others = set(ALL) - {machine}
-    assert_programs_outlast(site, getattr(site, fault)(machine), lambda: site.await_state(indexes=others))
+    assert_programs_outlast(site, getattr(site, fault)(machine), lambda: site.await_states("SERVING", others))
 
 
 @pytest.mark.needs("haproxy")
@@ -118,12 +112,14 @@ def test_the_load_balancer_avoids_a_machine_that_drops_packets(site, machine):
     log = site.home / "haproxy.log"
 
     def await_detection():
-        site.await_state(indexes=set(ALL) - {machine})
+        site.await_states("SERVING", set(ALL) - {machine})
         lines = [f"{name}/h{machine} is DOWN" for name in ("partitions", "issuers")]
         until(lambda: all(line in log.read_text() for line in lines), 30, log.read_text)
 
-    until_input_ends = "sh -c 'haproxy -db -f haproxy.cfg 2>haproxy.log & read line; kill $!; wait'"
-    with subprocess.Popen(site.command(until_input_ends), stdin=subprocess.PIPE):
+    until_input_ends = (
+        f"{shlex.quote(str(HAPROXY))} -db -f haproxy.cfg 2>haproxy.log & read line; kill $!; wait"
+    )
+    with subprocess.Popen(site.command(["sh", "-c", until_input_ends]), stdin=subprocess.PIPE):
         until(lambda: ":7308" in site.run("ss -ltn").stdout, 30, log.read_text)
         assert_programs_outlast(site, site.isolated(machine, (BRIDGE, *ALL)), await_detection)
 
@@ -138,14 +134,14 @@ def test_the_status_reports_a_name_that_does_not_resolve(site):
 def test_a_copy_of_the_fabric_directory_resumes_a_partition(site):
     (site.home / "standby").mkdir()
     copy(site.home / "hsm/machine-0/fabric", site.home / "standby/fabric")
-    site.fabric("drain 1")
+    site.retry_fabric("mhsm-fabric drain 1")
     with site.off(0):
         resume, status = documented("Without the first machine")
         site.retry(resume)
-        site.await_state(indexes=(1, 2))
+        site.await_states("SERVING", (1, 2))
         assert site.run(status, codes=None).stdout.count("SERVING") == 2
     with site.drained(2):  # the original still works after the copy's commands
-        site.await_state("DRAINED", [2])
+        site.await_states("DRAINED", [2])
 
 
 def test_g2_an_isolated_issuer_does_not_serve_a_locked_out_administrator(site):
@@ -155,7 +151,7 @@ def test_g2_an_isolated_issuer_does_not_serve_a_locked_out_administrator(site):
     listed = site.run("mhsm role assignment list --assignee client/administrator --json")
     (assignment,) = json.loads(listed.stdout)["role_assignments"]
     with site.isolated(0):
-        site.await_state(indexes=(1, 2))
+        site.await_states("SERVING", (1, 2))
         site.run(f"mhsm role assignment delete {assignment['name']}")
         try:
             assert "HTTP 403" in site.run("mhsm token --as development --output denied", codes=(1,)).stderr
@@ -170,7 +166,7 @@ def test_g3_a_stolen_machine_can_neither_join_nor_read_the_new_pool(site):
     signature = "signer --algorithm ES256 --file hosts0"
     site.run(f"mhsm crypto sign {signature} --output signature")
     site.hosts.power_off(0)
-    site.await_state(indexes=(1, 2))
+    site.await_states("SERVING", (1, 2))
     site.run(backup)
     for host in (1, 2):
         site.run(f"mhsm down --data-dir hsm/machine-{host}", host)
@@ -179,14 +175,14 @@ def test_g3_a_stolen_machine_can_neither_join_nor_read_the_new_pool(site):
     site.create()
     for line in recovery:
         if "restore" in line:
-            site.await_state()
+            site.await_states("SERVING")
         site.run(line)
     site.run(f"mhsm crypto verify {signature} --signature signature")
 
     site.run("mhsm down --data-dir hsm/machine-0", 0)
     try:
         site.run("mhsm up --start-timeout 20 --data-dir old/machine-0", 0, (0, UNREACHABLE))
-        site.await_state(indexes=(1, 2))
+        site.await_states("SERVING", (1, 2))
         site.run("mhsm key create later --type EC --curve P-256")
         planes = {7300: "client", 7301: "peer", 7303: "agent", 7304: "store-client", 7305: "store-peer"}
         identities = {port: f"nodes/0/pki/{name}" for port, name in planes.items()}

@@ -6,15 +6,12 @@ import json
 import re
 import shlex
 import shutil
-from contextlib import ExitStack
 
 import pytest
 
-from hsm_pool.tools.chaos.hosts import Hosts, NoHosts
-from tests.support.loopback_machines import ALL
 from tests.support.named_machines import Site
+from tests.support.operated_machines import ALL, hosts_or_skip
 from tests.support.running_pool import until
-from tests.upgrade.stored_pool import ACTIVATION
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full]
 
@@ -30,21 +27,17 @@ class SiteWithOwnConfiguration(Site):
 
     def await_full_redundancy(self):
         def is_reached():
-            status = json.loads(self.run("mhsm status --json", codes=None).stdout)
+            status = json.loads(self.status("--json").stdout)
             return status["failure_tolerance"] == 1 and not status["problems"]
 
-        until(is_reached, 120, lambda: str(self.run("mhsm status", codes=None)))
+        until(is_reached, 120, lambda: str(self.status()))
 
 
 @pytest.fixture
 def site(tmp_path):
     shutil.copytree("/etc", tmp_path / "etc", symlinks=True)
-    with ExitStack() as stack:
-        try:
-            hosts = stack.enter_context(Hosts())
-        except NoHosts as missing:
-            pytest.skip(str(missing))
-        yield SiteWithOwnConfiguration(hosts, tmp_path)
+    with hosts_or_skip() as hosts:
+        yield SiteWithOwnConfiguration(tmp_path, hosts)
 
 
 @pytest.mark.timeout(600)
@@ -54,20 +47,19 @@ def test_the_printed_routes_work_and_every_process_reads_a_replaced_hosts_file(s
     site.run("mhsm machines create --output-dir hsm " + " ".join(f"--address h{i}.example" for i in ALL))
     for host in ALL:
         site.run(f"ip address add {secondary[host]}/24 dev eth0", host)
-        started = site.run(f"mhsm up --data-dir hsm/machine-{host} --start-timeout 10", host, codes=None)
+        started = site.start_machine(host, "--start-timeout", "10")
         remedies = re.findall(r"run as root: (.*)", started.stderr)
         assert len(remedies) == 2, started.stderr
         site.run(f"sh -c {shlex.quote(' && '.join(remedies))}", host)
-    site.await_state("PROVISIONED")
-    for line in ("mhsm officers create --output-dir officers", *ACTIVATION):
-        site.run(line)
+    site.run("mhsm officers create --output-dir officers")
+    site.activate()
     site.await_full_redundancy()
 
     site.replace_hosts_file(site.hosts.addresses)
     for host in ALL:
         site.run(f"ip address delete {secondary[host]}/24 dev eth0", host)
     site.run("mhsm kill 1 --data-dir hsm/machine-1", 1)
-    site.await_state()
+    site.await_states("SERVING")
     with site.drained(2):  # the controller's sandbox has the new file too
         site.retry("mhsm key create signer --type EC --curve P-256")
     site.await_full_redundancy()

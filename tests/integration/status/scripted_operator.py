@@ -32,7 +32,7 @@ class WrongAdvice(AssertionError):
 def read_findings(site, machine=None):
     """Return the status. That of a stopped machine is an error, whose next command is the only step."""
     directory = site.operator if machine is None else site.directory(machine)
-    done = site.run(f"mhsm status --json --data-dir {directory}", (0, LOCKED, UNREACHABLE))
+    done = site.run(f"mhsm status --json --data-dir {directory}", codes=(0, LOCKED, UNREACHABLE))
     if done.stdout:
         return json.loads(done.stdout)
     command = shlex.split(json.loads(done.stderr)["error"]["next"][0].partition(" --data-dir")[0])

@@ -5,13 +5,11 @@ from __future__ import annotations
 import json
 import subprocess
 from contextlib import ExitStack, contextmanager
-from dataclasses import replace
 
-from hsm_pool.client.connection import load_connection
 from hsm_pool.node.etcd.etcd_binary import find_etcd
-from hsm_pool.node.process_control.process_facts import signal_own, supervisor_process_id
+from hsm_pool.node.process_control.process_facts import supervisor_process_id
 from hsm_pool.node.provisioning import ports
-from hsm_pool.tools.chaos.under_test import PoolUnderTest
+from hsm_pool.tools.chaos.on_hosts import PoolOnHosts
 from tests.support.loopback_machines import ALL, LoopbackMachines, copy
 from tests.support.running_pool import ROOT, until
 
@@ -69,28 +67,9 @@ class ThreeMachines(LoopbackMachines):
         return self.directory(index) / f"nodes/{index}"
 
     def for_chaos(self):
-        return _MachinesUnderTest(self)
-
-
-class _MachinesUnderTest(PoolUnderTest):
-    """Lets the chaos faults reach the processes and files of all machines, which share this host."""
-
-    def __init__(self, site):
-        super().__init__(site.directory(0))
-        self._site = site
-        self.faults_overlap = True
-
-    @property
-    def connection(self):
-        clients = load_connection(self._site.operator).clients
-        first = load_connection(self.directory)
-        return replace(first, clients=clients, partitions=tuple(map(self._site.node, ALL)))
-
-    def regions(self):
-        return [self]
-
-    def signal_process(self, process_id, number):
-        return any(signal_own(process_id, number, self._site.directory(index)) for index in ALL)
+        pool = PoolOnHosts(self)
+        pool.faults_overlap = True
+        return pool
 
 
 class OneMachine(ThreeMachines):
