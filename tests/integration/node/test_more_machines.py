@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable
 from pathlib import Path
 
@@ -10,6 +9,7 @@ import pytest
 
 from hsm_pool.client.pool import Pool
 from security_domain.officers import save_private_key
+from tests.support.loopback_machines import ALL, LoopbackMachines
 from tests.support.running_pool import RunningPool, TestOfficer, mhsm, until
 
 pytestmark = [pytest.mark.pool, pytest.mark.full, pytest.mark.timeout(900)]
@@ -23,33 +23,20 @@ def test_the_keys_of_one_machine_move_to_three(
     old.activate(officers, 2)
     with old.client() as user:
         public_key = user.create_key("kept", key_type="EC", curve="P-256").public_key_der
-    domain, attempt, backup, new = (tmp_path / name for name in ("domain", "attempt", "backup", "hsm"))
+    domain, attempt, backup = (tmp_path / name for name in ("domain", "attempt", "backup"))
     domain.write_bytes(old.file)
     mhsm("backup", "create", "--output", str(backup), "--data-dir", str(old.directory))
 
-    addresses = [word for number in (1, 2, 3) for word in ("--address", f"127.0.0.{number}")]
-    mhsm("machines", "create", *addresses, "--attended", "--output-dir", str(new))
-    machines = [("--data-dir", str(new / f"machine-{index}")) for index in range(3)]
-    operator = ("--data-dir", str(new / "operator"))
-
-    def states() -> list[str]:
-        status = json.loads(mhsm("status", "--json", *operator, check=False).stdout)
-        return [row["state"] for row in status["partitions"]]
-
-    try:
-        for machine in machines:
-            mhsm("up", *machine, check=False)
-        until(lambda: states() == ["PROVISIONED"] * 3, 120, lambda: f"three new partitions, now {states()}")
-        files = ("--security-domain", str(domain))
-        mhsm("security-domain", "init-recovery", *files, "--output", str(attempt), *operator)
+    with LoopbackMachines(tmp_path, retries=True) as machines:
+        machines.create("--attended")
+        machines.up(*ALL)
+        until(lambda: [row["state"] for row in machines.rows()] == ["PROVISIONED"] * 3, 120, machines.status)
+        machines.use(f"mhsm security-domain init-recovery --security-domain {domain} --output {attempt}")
         for number, officer in enumerate(officers[:2]):
             key = tmp_path / f"{number}.key"
             key.write_bytes(save_private_key(officer.key))
-            given = ("--attempt", str(attempt), *files, "--officer-key", str(key))
-            mhsm("security-domain", "submit-share", "--yes", *given, *operator)
-        mhsm("backup", "restore", "--from", str(backup), "--yes", *operator)
-        with Pool.connect(new / "operator", timeout_seconds=60.0) as user:
+            files = f"--attempt {attempt} --security-domain {domain} --officer-key {key}"
+            machines.use(f"mhsm security-domain submit-share --yes {files}")
+        machines.use(f"mhsm backup restore --from {backup} --yes")
+        with Pool.connect(machines.operator, timeout_seconds=60.0) as user:
             assert user.get_key("keys/kept").public_key_der == public_key
-    finally:
-        for machine in machines:
-            mhsm("down", *machine, check=False)
