@@ -16,7 +16,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.cli.common.terminal import echo
+from hsm_pool.cli.common.terminal import echo, warn
 from hsm_pool.client.azure.shared_rest_port import SharedPortConnection
 from hsm_pool.client.connection import NoConnection, default_data_directory, load_running
 from hsm_pool.common.process import interpreter
@@ -59,7 +59,7 @@ def _default_grpc_port() -> int:
     if str(_GRPC_PORT) not in chosen and not first_taken([f"127.0.0.1:{_GRPC_PORT}"]):
         return _GRPC_PORT
     if not os.environ.get("MHSM_GRPC_PORT"):
-        echo(f"warning: gRPC is off, because port {_GRPC_PORT} is in use; set MHSM_GRPC_PORT", err=True)
+        warn(f"gRPC is off, because port {_GRPC_PORT} is in use; set MHSM_GRPC_PORT")
     return 0
 
 

@@ -39,7 +39,7 @@ from hsm_pool.cli.common.options import (
     partition_option,
 )
 from hsm_pool.cli.common.output import format_count
-from hsm_pool.cli.common.terminal import echo
+from hsm_pool.cli.common.terminal import echo, warn
 from hsm_pool.client import audit_calls
 from hsm_pool.client.audit_calls import EXPORT_FILE, ROOT_FILE, partition_directory
 from hsm_pool.client.audit_records import ReportDamage, parse_records
@@ -146,12 +146,8 @@ def _skip_if_unavailable(outages: Outages, index: int) -> Iterator[None]:
         _warn_missing(index, outages.errors[index].message)
 
 
-def _warn(message: str) -> None:
-    echo(f"warning: {message}", err=True)
-
-
 def _warn_missing(index: int, cause: str) -> None:
-    _warn(f"the log of partition {index} could not be read: {cause}")
+    warn(f"the log of partition {index} could not be read: {cause}")
 
 
 @audit_group.command("query")
@@ -501,7 +497,7 @@ def _partitions(pool: Pool, partition: int | None) -> list[int]:
 
 
 def read_entries(
-    pool: Pool, index: int, request: audit_pb2.QueryRecordsRequest, report_damage: ReportDamage = _warn
+    pool: Pool, index: int, request: audit_pb2.QueryRecordsRequest, report_damage: ReportDamage = warn
 ) -> Iterator[Entry]:
     """Yield the audit records of partition ``index`` that match the request.
 

@@ -24,7 +24,7 @@ from hsm_pool.cli.common.output import format_count
 from hsm_pool.cli.common.progress import progress_bars
 from hsm_pool.cli.common.prompts import confirmed
 from hsm_pool.cli.common.suggestions import quote, with_pool_options
-from hsm_pool.cli.common.terminal import echo
+from hsm_pool.cli.common.terminal import echo, warn
 from hsm_pool.cli.keys.key_output import resource
 from hsm_pool.client import backups
 from hsm_pool.client.builders import backup_calls
@@ -77,7 +77,7 @@ def create(output: str, partition: int | None, common: CommonOptions) -> None:
             fail(text, f"mhsm backup create --output {quote(output)}", INTERRUPTED)
         lost_access.save_names(pool.connection, location)
     if backup.warning:
-        echo(f"warning: {backup.warning}", err=True)
+        warn(backup.warning)
         echo("keep your earlier backups; during a patch, another --partition may read them", err=True)
     common.report(
         {
@@ -131,7 +131,7 @@ def check(location: str, domain_file: Path | None, common: CommonOptions) -> Non
 def _warn_if_unreadable(source: Location, key: keys_pb2.Key | None = None) -> bool:
     warning = backups.restore_warning(source, key)
     if warning:
-        echo(f"warning: {warning}", err=True)
+        warn(warning)
     return bool(warning)
 
 

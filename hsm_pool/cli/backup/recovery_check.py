@@ -6,7 +6,7 @@ from pathlib import Path
 
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.input_files import errors_for_file, read_json
-from hsm_pool.cli.common.terminal import echo
+from hsm_pool.cli.common.terminal import warn
 from hsm_pool.errors import BackupRefused
 from mhsm.backup.v1.backup_pb2 import CheckRestoreResponse
 from security_domain import container
@@ -17,7 +17,7 @@ from security_domain.azure.items import DOCUMENT_BYTES_MAX
 def verify(checked: CheckRestoreResponse, generation: int, domain_file: Path | None) -> bool:
     """Fail if a recovery cannot restore the backup. Warn and return False if that cannot be determined."""
     if not checked.backup_public_key:
-        echo("warning: the partition's firmware is too old to check the backup for a recovery", err=True)
+        warn("the partition's firmware is too old to check the backup for a recovery")
         return False
     if checked.HasField("recoverable") and not checked.recoverable:
         raise BackupRefused(
@@ -28,10 +28,9 @@ def verify(checked: CheckRestoreResponse, generation: int, domain_file: Path | N
         _compare(domain_file, checked.backup_public_key, generation)
         return True
     if not checked.recoverable:
-        echo(
-            f"warning: a recovery needs the file and officers of the earlier generation {generation}; "
-            "to check the backup against that file, pass --security-domain",
-            err=True,
+        warn(
+            f"a recovery needs the file and officers of the earlier generation {generation}; "
+            "to check the backup against that file, pass --security-domain"
         )
     return checked.recoverable
 

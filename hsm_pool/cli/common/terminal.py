@@ -35,6 +35,11 @@ def echo(*lines: str, err: bool = False) -> None:
     click.echo("\n".join(map(escape, lines)), err=err)
 
 
+def warn(message: str) -> None:
+    """Print "warning: MESSAGE" to standard error."""
+    echo(f"warning: {message}", err=True)
+
+
 def write_exact(content: bytes) -> None:
     """Write unescaped bytes to standard output. Use it only for content that the user asked to print."""
     sys.stdout.buffer.write(content)

@@ -14,7 +14,7 @@ from hsm_pool.cli.common.options import EXISTING_FILE, data_directory_option, js
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.plain_table import align
 from hsm_pool.cli.common.runner import failure_of, typed_errors
-from hsm_pool.cli.common.terminal import echo
+from hsm_pool.cli.common.terminal import echo, warn
 from hsm_pool.client.connection import load_running
 from hsm_pool.data_directory import pool_files
 from hsm_pool.errors import MHSMError
@@ -50,7 +50,7 @@ def load_seed(file: Path) -> Seed:
         failure.details = tuple(getattr(error, "__notes__", ()))
         raise failure from None
     for message in loaded.warnings:
-        echo(f"warning: {message}", err=True)
+        warn(message)
     return loaded
 
 
@@ -80,7 +80,7 @@ def _apply(
             failure.next_steps += "\napplying the file again continues where this attempt stopped"
             raise failure from None
     for message in applied.warnings:
-        echo(f"warning: {message}", err=True)
+        warn(message)
     return applied
 
 
@@ -117,7 +117,7 @@ def remove_leftover_exclusions(connection: Connection) -> None:
     try:
         policies.remove_leftover_exclusions(connection)
     except OSError as error:
-        echo(f"warning: an interrupted seed's vaults are still excluded from Azure Policy: {error}", err=True)
+        warn(f"an interrupted seed's vaults are still excluded from Azure Policy: {error}")
 
 
 def apply_at_start(connection: Connection, loaded: Seed, *, as_json: bool) -> None:

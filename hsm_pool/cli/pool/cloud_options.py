@@ -14,7 +14,7 @@ from click.core import ParameterSource
 from hsm_pool import limits
 from hsm_pool.cli.common.exit_codes import UNREACHABLE, fail
 from hsm_pool.cli.common.options import EXISTING_FILE, Decorator, combine
-from hsm_pool.cli.common.terminal import echo
+from hsm_pool.cli.common.terminal import echo, warn
 from hsm_pool.client.connection import Connection, GatewayConnection, NotAClientDirectory, load_running
 from hsm_pool.client.waiting import attempts
 from hsm_pool.cloud.routing import routes
@@ -224,4 +224,4 @@ def await_hosted_pools(directory: Path, first_pool_name: str, timeout_seconds: i
     for name, status in others.items():
         if status in {"starting", "failed"}:
             log = cloud_settings.hosted_directory(directory, name).with_name(f"{name}.log")
-            echo(f"warning: the Managed HSM {name} has not started; see {log}", err=True)
+            warn(f"the Managed HSM {name} has not started; see {log}")

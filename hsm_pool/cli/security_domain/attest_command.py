@@ -20,7 +20,7 @@ from hsm_pool.cli.common.options import (
     partition_option,
 )
 from hsm_pool.cli.common.suggestions import quote
-from hsm_pool.cli.common.terminal import echo
+from hsm_pool.cli.common.terminal import warn
 from hsm_pool.cli.security_domain.evidence_files import AnchorOptions, Anchors, anchor_options, decode, encode
 from hsm_pool.client.transport.outages import Outages
 from hsm_pool.limits import PARTITIONS
@@ -63,7 +63,7 @@ def attest(
     if evidence_file:
         by_partition = _read(evidence_file)
         for index in sorted(set(range(PARTITIONS)) - set(by_partition)):
-            echo(f"warning: {evidence_file} has no evidence of partition {index}", err=True)
+            warn(f"{evidence_file} has no evidence of partition {index}")
     else:
         by_partition = {}
         # Connect before loading the roots, so that a missing pool is the error that gets reported.

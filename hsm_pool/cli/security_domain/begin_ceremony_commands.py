@@ -19,7 +19,7 @@ from hsm_pool.cli.common.input_files import errors_for_file, read_json
 from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, CommonOptions, common_options, json_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
-from hsm_pool.cli.common.terminal import echo
+from hsm_pool.cli.common.terminal import echo, warn
 from hsm_pool.cli.security_domain.attempts import (
     azure_output_option,
     ceremony_partition_option,
@@ -435,7 +435,7 @@ def require_no_ceremony(pool: Pool, partitions: Iterable[int]) -> None:
         try:
             ceremony = pool.get_ceremony(index)
         except MHSMError as error:
-            echo(f"warning: cannot check partition {index} for a ceremony: {error.message}", err=True)
+            warn(f"cannot check partition {index} for a ceremony: {error.message}")
             continue
         if ceremony:
             fail(

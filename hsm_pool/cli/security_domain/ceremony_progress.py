@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from hsm_pool.cli.common.exit_codes import LOCKED, fail
-from hsm_pool.cli.common.terminal import echo
+from hsm_pool.cli.common.terminal import warn
 from hsm_pool.client.waiting import attempts
 from hsm_pool.errors import MHSMError
 from hsm_pool.limits import PARTITIONS
@@ -121,7 +121,7 @@ def await_handover(pool: Pool, ceremony: security_domain_pb2.Ceremony) -> None:
     from hsm_pool.client import region_pair  # most ceremonies do not need its stubs
 
     if warning := region_pair.await_handover(pool.connection):
-        echo(f"warning: {warning}", err=True)
+        warn(warning)
 
 
 def completion_hints(ceremony: security_domain_pb2.Ceremony) -> str:

@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives import serialization
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.input_files import errors_for_file, read_bounded
 from hsm_pool.cli.common.options import EXISTING_FILE, collect, combine
-from hsm_pool.cli.common.terminal import echo
+from hsm_pool.cli.common.terminal import warn
 from hsm_pool.client.connection import NoConnection, load_connection
 from hsm_pool.data_directory import pool_files
 from hsm_pool.errors import EvidenceRefused
@@ -250,10 +250,9 @@ def _warn_if_expired(repository: Path) -> None:
     expires = min(expiry_times(repository).values(), default=None)
     if expires is not None and expires <= time.time():
         day = time.strftime("%Y-%m-%d", time.gmtime(expires))
-        echo(
-            f"warning: the firmware repository {repository} expired on {day}. Its signatures are valid, but "
-            "it shows no later release or revoked key",
-            err=True,
+        warn(
+            f"the firmware repository {repository} expired on {day}. Its signatures are valid, but "
+            "it shows no later release or revoked key"
         )
 
 

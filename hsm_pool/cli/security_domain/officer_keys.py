@@ -17,7 +17,7 @@ from hsm_pool.cli.common.exit_codes import USAGE, Failure, fail
 from hsm_pool.cli.common.home_paths import expand_home
 from hsm_pool.cli.common.input_files import errors_for_file, read_bounded, read_undecoded_text
 from hsm_pool.cli.common.prompts import has_terminal
-from hsm_pool.cli.common.terminal import echo, escape
+from hsm_pool.cli.common.terminal import echo, escape, warn
 from hsm_pool.cli.security_domain import token_uri
 from hsm_pool.cli.security_domain.token_uri import TokenUri, is_token_uri
 from hsm_pool.errors import InvalidField
@@ -225,9 +225,9 @@ class KeyOnToken:
             warning = f"one more wrong PIN locks {token.name}"
             if pin:
                 fail(f"{warning}; the PIN was not sent", "omit --password-file, and type the PIN")
-            echo(f"warning: {warning}", err=True)
+            warn(warning)
         elif token.had_wrong_pin:
-            echo(f"warning: the last PIN that {token.name} received was wrong", err=True)
+            warn(f"the last PIN that {token.name} received was wrong")
         if pin:
             return pin
         if not has_terminal():

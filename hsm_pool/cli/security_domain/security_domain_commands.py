@@ -17,7 +17,7 @@ from hsm_pool.cli.common.options import (
     common_options,
     partition_option,
 )
-from hsm_pool.cli.common.terminal import echo
+from hsm_pool.cli.common.terminal import warn
 from hsm_pool.cli.security_domain import begin_ceremony_commands, ceremony_progress, restore_blob_commands
 from hsm_pool.cli.security_domain.attempts import (
     azure_output_option,
@@ -125,10 +125,7 @@ def fetch_file(
     file = "new" if ceremony.new_file else "in force"
     fingerprint = words(ceremony.security_domain_file)
     if stage(ceremony) == "old quorum":
-        echo(
-            "warning: this is the current file; the new one is created when the old quorum is complete",
-            err=True,
-        )
+        warn("this is the current file; the new one is created when the old quorum is complete")
     common.report(
         {"output": str(output), "file": file, "words": fingerprint},
         text=[

@@ -27,7 +27,7 @@ def fabric(arguments: tuple[str, ...]) -> None:
 def _renew_repository(arguments: tuple[str, ...]) -> None:
     """The supervisor does this too, but not at once after the machine has been suspended."""
     from hsm_pool.cli.common.options import data_directory_option  # the other commands need none of these
-    from hsm_pool.cli.common.terminal import echo
+    from hsm_pool.cli.common.terminal import warn
     from hsm_pool.node.supervisor.firmware_renewal import renew_if_due
 
     @click.command(
@@ -36,7 +36,7 @@ def _renew_repository(arguments: tuple[str, ...]) -> None:
     @data_directory_option
     def renew(data_dir: Path) -> None:
         if failure := renew_if_due(data_dir):
-            echo(f"warning: the development firmware repository was not renewed: {failure}", err=True)
+            warn(f"the development firmware repository was not renewed: {failure}")
 
     with suppress(click.UsageError):  # mhsm-fabric reports it
         renew.main(arguments, standalone_mode=False)

@@ -25,7 +25,7 @@ from hsm_pool.cli.common.options import (
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.common.suggestions import given_data_directory, quote
-from hsm_pool.cli.common.terminal import echo
+from hsm_pool.cli.common.terminal import echo, warn
 from hsm_pool.client.waiting import attempts
 from hsm_pool.common import timestamps
 from hsm_pool.common.files.file_locks import try_lock
@@ -367,7 +367,7 @@ def _report_renewed(repo: Repository, repository: Path, renewed: list[str], *, a
     soon = repo.expiring()
     for role in soon:
         verb = "expired" if ends[role] <= datetime.now(UTC) else "expires"
-        echo(f"warning: the {role} {verb} on {ends[role]:%Y-%m-%d}: renew it with its keys", err=True)
+        warn(f"the {role} {verb} on {ends[role]:%Y-%m-%d}: renew it with its keys")
     command = "renew-root" if "root" in soon else "renew"
     times = _expiry_times(repo)
     report(

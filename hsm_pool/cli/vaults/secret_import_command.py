@@ -13,7 +13,7 @@ from hsm_pool.cli.common.plain_table import align
 from hsm_pool.cli.common.progress import progress_bars
 from hsm_pool.cli.common.runner import failure_of
 from hsm_pool.cli.common.suggestions import hint_lines, quote
-from hsm_pool.cli.common.terminal import echo
+from hsm_pool.cli.common.terminal import warn
 from hsm_pool.cli.vaults.vault_objects import in_vault, plain_name, version_of
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import KeySoftDeleted, ManagedByCertificate, MHSMError, PermissionDenied
@@ -67,7 +67,7 @@ def import_(
     except UnreadableFile as error:
         fail(f"{source}: {error}; nothing was written", error.remedy)
     for message in mistakes.limit_warnings(secret_files.warnings_of(entries, source), source):
-        echo(f"warning: {message}", err=True)
+        warn(message)
     with common.connect() as pool:
         try:
             existing = _check_names(pool, vault, entries, source)

@@ -16,7 +16,7 @@ from hsm_pool.cli.common.input_files import read_text
 from hsm_pool.cli.common.options import EXISTING_FILE, data_directory_option, json_option
 from hsm_pool.cli.common.output import format_count, report
 from hsm_pool.cli.common.runner import typed_errors
-from hsm_pool.cli.common.terminal import echo
+from hsm_pool.cli.common.terminal import echo, warn
 from hsm_pool.cli.pool import cloud_options
 from hsm_pool.cli.pool.programs import run_report
 from hsm_pool.cloud.client import CloudClient
@@ -99,7 +99,7 @@ def deploy(
     for given in parameters:
         _add_parameters(template, given)
     if warning := azd.warning(template, "--azd"):
-        _warn(warning)
+        warn(warning)
     group = "" if template.targets_subscription else group or deploying.DEFAULT_GROUP
     deployment = deploying.Deployment(template, name or deploying.default_name(file), group, location)
     connection, _ = cloud_options.running_gateway(data_dir)
@@ -108,7 +108,7 @@ def deploy(
         target = f"the resource group {group}" if group else "the subscription"
         echo(f"deploying {file} to {target}", err=True)
     try:
-        deployment = azd.prepare(deployment, connection, principal, _warn)
+        deployment = azd.prepare(deployment, connection, principal, warn)
         client = CloudClient.of_principal(connection, principal)
         state = deploying.deploy(client, deployment, None if as_json else _show_progress, timeout)
     except KeyboardInterrupt:
@@ -117,10 +117,6 @@ def deploy(
     if lines := run_report.summarize_findings(connection, began_ms):
         echo(f"mhsm: {lines[0]}", *lines[1:], err=True)
     _report(state, as_json=as_json)
-
-
-def _warn(message: str) -> None:
-    echo(f"warning: {message}", err=True)
 
 
 def _is_file(given: str) -> bool:
@@ -157,7 +153,7 @@ def _report(state: dict[str, Any], *, as_json: bool) -> None:
     diagnostics = state["properties"].get("diagnostics") or []
     if not as_json:
         for warning in deploying.warnings(state):
-            echo(f"warning: {warning}", err=True)
+            warn(warning)
         echo(f"deployed {format_count(len(resources), 'resource')}", err=True)
     if as_json or outputs:
         report(

@@ -16,7 +16,7 @@ from hsm_pool.cli.common.files import write_new
 from hsm_pool.cli.common.options import directory_options
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.suggestions import quote
-from hsm_pool.cli.common.terminal import echo, write_exact
+from hsm_pool.cli.common.terminal import warn, write_exact
 from hsm_pool.cli.pool import cloud_options
 from hsm_pool.cli.pool.programs.dotenv_format import dotenv_line
 from hsm_pool.client.azure.azure_environment import AZ_DIRECTORY, VAULT_DOMAIN, variables
@@ -121,11 +121,11 @@ def _dotenv_lines(found: dict[str, str], unset: tuple[str, ...]) -> list[str]:
     except ValueError as error:
         fail(str(error), "use --json instead of --dotenv")
     if unset:
-        echo(f"warning: a .env file cannot unset variables; unset {', '.join(unset)} yourself", err=True)
+        warn(f"a .env file cannot unset variables; unset {', '.join(unset)} yourself")
     if differing := ", ".join(name for name, value in found.items() if os.environ.get(name, value) != value):
-        echo(f"warning: many dotenv readers keep variables that are already set: {differing}", err=True)
+        warn(f"many dotenv readers keep variables that are already set: {differing}")
     if special := ", ".join(name for name, value in found.items() if "$" in value or "\\" in value):
-        echo(f"warning: some dotenv readers change values with a $ or a backslash: {special}", err=True)
+        warn(f"some dotenv readers change values with a $ or a backslash: {special}")
     return lines
 
 
@@ -147,7 +147,7 @@ def _require_vault(connection: Connection, vault: str) -> None:
         raise
     except (MHSMError, NoClient) as error:
         reason = error.message if isinstance(error, MHSMError) else str(error)
-        echo(f"warning: could not check that vault {vault} exists: {reason}", err=True)
+        warn(f"could not check that vault {vault} exists: {reason}")
         return
     if found.HasField("deleted_time"):
         fail(f"vault {vault} is soft-deleted", f"mhsm vault recover {quote(vault)}\n{otherwise}")

@@ -22,7 +22,7 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final
 
 from hsm_pool.cli.common.suggestions import firewall_hints, print_next_steps, with_pool_options
-from hsm_pool.cli.common.terminal import echo
+from hsm_pool.cli.common.terminal import echo, warn
 from hsm_pool.client import region_files, tokens
 from hsm_pool.client.azure import shared_rest_port
 from hsm_pool.client.azure.compat_summary import (
@@ -222,9 +222,6 @@ def _denials(pool: Pool, since_ms: int, run_id: str) -> Iterator[AuditRecord]:
     from hsm_pool.client import audit_calls
     from hsm_pool.client.audit_records import parse_records
     from mhsm.audit.v1 import audit_pb2
-
-    def warn(message: str) -> None:
-        echo(f"warning: {message}", err=True)
 
     since = timestamps.from_unix(since_ms / 1000, "milliseconds")
     request = audit_pb2.QueryRecordsRequest(from_time=since, result_type="Failed", page_size=_RECORDS_MAX)

@@ -9,7 +9,7 @@ import click
 
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.suggestions import print_next_steps, quote, with_pool_options
-from hsm_pool.cli.common.terminal import echo
+from hsm_pool.cli.common.terminal import echo, warn
 from hsm_pool.node.files import damage, inventory
 from hsm_pool.node.files.table import Recovery
 from hsm_pool.node.process_control.process_facts import supervisor_process_id
@@ -39,7 +39,7 @@ def check_before_start(directory: Path, accepted: Sequence[Path]) -> None:
     if restorable := {each.directory for each in found if each.recovery is Recovery.RESTORED}:
         for pool in restorable:
             for path in inventory.restore_settings(pool):
-                echo(f"warning: {path} was missing or damaged; restored it as of the last run", err=True)
+                warn(f"{path} was missing or damaged; restored it as of the last run")
         found = damage.find_in_all_pools(directory)
     if accepted:
         _accept(directory, accepted, found)
@@ -47,11 +47,11 @@ def check_before_start(directory: Path, accepted: Sequence[Path]) -> None:
     if fatal := [each for each in found if each.stops == "pool" and each.directory == directory]:
         # Name the other files too, so that one restore is enough.
         if others := [each for each in found if each not in fatal and not each.is_reissued]:
-            echo(f"warning: {damage.describe(others)}", err=True)
+            warn(damage.describe(others))
         fail(damage.describe(fatal), damage.remedies(fatal), reason=REASON)
     if reissued := [each for each in found if each.is_reissued]:
-        echo(f"warning: {damage.describe(reissued)}; reissuing", err=True)
-    _warn(directory, [each for each in found if not each.is_reissued])
+        warn(f"{damage.describe(reissued)}; reissuing")
+    _warn_of_damage(directory, [each for each in found if not each.is_reissued])
 
 
 def _accept(directory: Path, accepted: Sequence[Path], found: list[damage.Damage]) -> None:
@@ -78,7 +78,7 @@ def _accept(directory: Path, accepted: Sequence[Path], found: list[damage.Damage
         outdated_disk.accept(directory, outdated_node)
 
 
-def _warn(directory: Path, found: list[damage.Damage]) -> None:
+def _warn_of_damage(directory: Path, found: list[damage.Damage]) -> None:
     """Print the files that have the same remedy on one line, followed by that remedy."""
     groups: dict[str, list[damage.Damage]] = {}
     for each in found:
@@ -87,7 +87,7 @@ def _warn(directory: Path, found: list[damage.Damage]) -> None:
             remedy = f"{each.remedy} --data-dir {quote(each.directory)}"
         groups.setdefault(remedy, []).append(each)
     for remedy, group in groups.items():
-        echo(f"warning: {damage.describe(group)}", err=True)
+        warn(damage.describe(group))
         print_next_steps(remedy)
 
 

@@ -10,7 +10,7 @@ from typing import NamedTuple, NoReturn
 from urllib.parse import urlsplit
 
 from hsm_pool.cli.common.exit_codes import fail
-from hsm_pool.cli.common.terminal import echo
+from hsm_pool.cli.common.terminal import echo, warn
 from hsm_pool.client.command_failures import ETCD_UNUSABLE
 from hsm_pool.common.health import etcd_versions
 from hsm_pool.common.health.etcd_versions import Version
@@ -66,10 +66,9 @@ def check(directory: Path, chosen: str = "") -> None:
             announce(version)
     for old, new in sorted({(item.stored.version, item.version[:2]) for item in changes}):
         if etcd_versions.OLDEST[:2] <= old < new:  # a new cluster can begin at 3.0
-            echo(
-                f"warning: upgrading the pool's data from etcd {text(old)} to {text(new)}; "
-                f"from now on, use etcd {text(new)} or newer",
-                err=True,
+            warn(
+                f"upgrading the pool's data from etcd {text(old)} to {text(new)}; "
+                f"from now on, use etcd {text(new)} or newer"
             )
 
 
@@ -164,10 +163,9 @@ def _check_other_machines(member: StoreMemberSettings, version: Version) -> list
             _reject(problem, server[:2])
         required = _UPGRADABLE_FROM.get(version[:2])
         if required and server < required:
-            echo(
-                f"warning: the member at {url} runs etcd {text(server)}, but etcd supports an upgrade to "
-                f"{text(version[:2])} only from {text(required)} or newer",
-                err=True,
+            warn(
+                f"the member at {url} runs etcd {text(server)}, but etcd supports an upgrade to "
+                f"{text(version[:2])} only from {text(required)} or newer"
             )
         servers.append(server[:2])
     return servers

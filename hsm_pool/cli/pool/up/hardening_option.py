@@ -10,7 +10,7 @@ from typing import Final
 import click
 
 from hsm_pool.cli.common.exit_codes import fail
-from hsm_pool.cli.common.terminal import echo
+from hsm_pool.cli.common.terminal import warn
 from hsm_pool.client.connection import NoConnection, load_connection
 from hsm_pool.common.process.process_environment import DISABLE_HARDENING, OPTIONAL_MEASURES
 from hsm_pool.node.process_control.process_facts import supervisor_process_id
@@ -45,4 +45,4 @@ def apply(directory: Path, measures: list[str]) -> None:
                 "mhsm down\nthen run this command again",
             )
     os.environ[DISABLE_HARDENING] = ",".join(measures)
-    echo(f"warning: disabled hardening: {', '.join(measures)}", err=True)
+    warn(f"disabled hardening: {', '.join(measures)}")

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from hsm_pool.cli.common import programs
 from hsm_pool.cli.common.exit_codes import fail
-from hsm_pool.cli.common.terminal import echo
+from hsm_pool.cli.common.terminal import warn
 from hsm_pool.client.command_failures import ETCD_UNUSABLE
 from hsm_pool.common import settings
 from hsm_pool.data_directory import node_settings
@@ -40,6 +40,6 @@ def check_stored_pool(directory: Path) -> None:
             from hsm_pool.node.provisioning.source_addresses import describe_wrong_routes
 
             for route in describe_wrong_routes(member):
-                echo(f"warning: {route}", err=True)
+                warn(route)
     if any(directory.glob("nodes/*/firmware/*")):
         programs.require("env")  # starts a partition from a firmware image

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from hsm_pool.cli.common.terminal import echo
+from hsm_pool.cli.common.terminal import warn
 from hsm_pool.data_directory import node_settings, pool_files
 from hsm_pool.limits import PARTITIONS, STORE_QUOTA_BYTES_NEEDED
 
@@ -27,10 +27,9 @@ def check(directory: Path) -> None:
     """
     files = _read(directory)
     if len({max(file.quota_bytes, STORE_QUOTA_BYTES_NEEDED) for file in files}) > 1:
-        echo(
-            "warning: quota_bytes must be the same in each node.json and partition.json, or the pool cannot "
-            "tell when its store is full",
-            err=True,
+        warn(
+            "quota_bytes must be the same in each node.json and partition.json, or the pool cannot "
+            "tell when its store is full"
         )
     if small := [file for file in files if file.quota_bytes < STORE_QUOTA_BYTES_NEEDED]:
         _raise_quota(small)
@@ -60,4 +59,4 @@ def _raise_quota(files: list[_SettingsFile]) -> None:
         file.content[_SECTIONS[file.path.name]]["quota_bytes"] = STORE_QUOTA_BYTES_NEEDED
     node_settings.write({file.path: file.content for file in files})
     size = f"{STORE_QUOTA_BYTES_NEEDED >> 30} GiB"
-    echo(f"warning: raised the store's quota to {size}, because a smaller store can stay full", err=True)
+    warn(f"raised the store's quota to {size}, because a smaller store can stay full")

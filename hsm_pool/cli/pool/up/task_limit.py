@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from hsm_pool.cli.common.exit_codes import UNREACHABLE, Failure
-from hsm_pool.cli.common.terminal import echo
+from hsm_pool.cli.common.terminal import warn
 
 _TASKS_MIN: Final = 256
 """An idle pool has about 220 tasks."""
@@ -66,7 +66,7 @@ def explained() -> Iterator[None]:
     denials = {cgroup: _denials(cgroup) for cgroup in limits}
     lowest = min(filter(None, limits.values()), default=_TASKS_ADVISED)
     if lowest < _TASKS_MIN:  # gRPC may abort this process before it can report anything
-        echo(f"warning: the limit of {lowest} processes and threads is too low; {_ADVICE}", err=True)
+        warn(f"the limit of {lowest} processes and threads is too low; {_ADVICE}")
     try:
         with _reserving_grpc_threads() if lowest < _TASKS_ADVISED else nullcontext():
             yield

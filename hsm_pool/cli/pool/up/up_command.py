@@ -25,7 +25,7 @@ from hsm_pool.cli.common.exit_codes import FAILED, INTERRUPTED, LOCKED, UNREACHA
 from hsm_pool.cli.common.input_files import read_token
 from hsm_pool.cli.common.options import data_directory_option, json_option
 from hsm_pool.cli.common.runner import typed_errors
-from hsm_pool.cli.common.terminal import echo, escape
+from hsm_pool.cli.common.terminal import echo, escape, warn
 from hsm_pool.cli.pool import apply_command, cloud_options
 from hsm_pool.cli.pool.up import (
     damaged_files,
@@ -159,7 +159,7 @@ def up(
             if gateway and not is_stopped:
                 apply_command.remove_leftover_exclusions(load_connection(directory))
             if seed and is_stopped:
-                echo("warning: the seed was not applied, because the primary region is stopped", err=True)
+                warn("the seed was not applied, because the primary region is stopped")
             elif seed:
                 apply_command.apply_at_start(load_connection(directory), seed, as_json=as_json)
             if export_ca:
@@ -210,7 +210,7 @@ def _fail_unless_attached(start: pool_start.PoolStart, failure: Failure) -> None
 def _report_failed_node(start: pool_start.PoolStart) -> None:
     why = start.node_failure
     if why and start.attached:  # an error would stop the other two nodes
-        echo(f"warning: {why}", err=True)
+        warn(why)
     elif why:
         fail(why, "the other two partitions are running\nmhsm status", UNREACHABLE)
 

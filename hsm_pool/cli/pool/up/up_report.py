@@ -10,7 +10,7 @@ from hsm_pool import __version__
 from hsm_pool.cli.common import inactive_pool
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.suggestions import given_data_directory
-from hsm_pool.cli.common.terminal import echo
+from hsm_pool.cli.common.terminal import warn
 from hsm_pool.cli.pool.up import pool_start
 from hsm_pool.cli.security_domain.ceremony_progress import download_command
 from hsm_pool.client.connection import load_connection
@@ -81,7 +81,7 @@ def report_started(
         _warn_about_other_firmware(directory)
     _warn_about_issuer_directories(directory)
     for warning in start.warnings:
-        echo(f"warning: {warning}", err=True)
+        warn(warning)
     report(
         {
             "made": created,
@@ -134,11 +134,10 @@ def _warn_about_other_firmware(directory: Path) -> None:
         from hsm_pool.node.provisioning import pool_firmware  # most pools are never patched
 
         for version in pool_firmware.versions_unlike_installed(pool):
-            echo(
-                f"warning: the pool in {pool} still runs firmware version {version}, which was not built "
+            warn(
+                f"the pool in {pool} still runs firmware version {version}, which was not built "
                 f"from the installed mhsm {__version__}; to upgrade it, run mhsm firmware release, then "
-                "mhsm-fabric patch",
-                err=True,
+                "mhsm-fabric patch"
             )
 
 
@@ -153,10 +152,9 @@ def _warn_about_issuer_directories(directory: Path) -> None:
             locations.update(issuer.keys for issuer in node_settings.partition(directory, index).issuers)
     for location in sorted(locations):
         if "://" not in location and directory.resolve().is_relative_to(Path(location).parent.resolve()):
-            echo(
-                f"warning: the partitions' sandboxes allow reading the directory of {location}, which "
-                "includes the pool's data; give that file its own directory (mhsm help hardening)",
-                err=True,
+            warn(
+                f"the partitions' sandboxes allow reading the directory of {location}, which "
+                "includes the pool's data; give that file its own directory (mhsm help hardening)"
             )
 
 
