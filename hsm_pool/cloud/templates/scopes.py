@@ -66,14 +66,14 @@ class Context:
     """``utcNow`` and ``newGuid``, which only the default values of parameters may call."""
 
 
-def parse_id(text: str, place: str = "") -> ResourceId:
+def parse_id(text: str) -> ResourceId:
     """Parse the id of a resource, a subscription or the tenant. An id is public even if made of secrets."""
     try:
         parsed = ResourceId.from_segments([part for part in reveal(text).split("/") if part], "a resource id")
     except InvalidField as error:
-        raise TemplateError(error.message, place) from None
+        raise TemplateError(error.message) from None
     if parsed.is_collection:
-        raise TemplateError("a resource id must end with a name", place)
+        raise TemplateError("a resource id must end with a name")
     return parsed
 
 
