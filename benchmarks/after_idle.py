@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import signal
 import time
 from collections.abc import Callable, Iterator
@@ -13,8 +12,9 @@ from typing import Any
 from benchmarks.bench_pool import BenchmarkPool
 from benchmarks.summaries import summary
 from hsm_pool.client.pool import Pool
+from hsm_pool.client.waiting import attempts
 from hsm_pool.errors import MHSMError
-from hsm_pool.tools.chaos.under_test import PoolUnderTest
+from hsm_pool.tools.harness.local_pool import wait_for
 
 _IDLE_SECONDS = 15.0
 _WARM_UP_CALLS = 50
@@ -36,14 +36,13 @@ def _first_node_killed(pool: BenchmarkPool) -> Iterator[None]:
 
 @contextmanager
 def _leader_paused(pool: BenchmarkPool) -> Iterator[None]:
-    process_id = pool.connection.partitions[pool.await_leader()].process_ids["store_member"]
+    process_id = pool.send_signal(pool.wait_for_leader(), "store_member", signal.SIGSTOP)
     if not process_id:
         raise RuntimeError("the etcd leader is not running")
-    os.kill(process_id, signal.SIGSTOP)
     try:
         yield
     finally:
-        os.kill(process_id, signal.SIGCONT)
+        pool.signal_process(process_id, signal.SIGCONT)
 
 
 _FAULTS: dict[str, _Fault] = {
@@ -71,13 +70,13 @@ def _case(pool: BenchmarkPool, name: str, runs: int, say: Callable[[str], None])
                 _sign(signer)
             _write(writer)
             time.sleep(_IDLE_SECONDS)
-            pool.wait_for(lambda: bool(PoolUnderTest(pool.directory).is_asleep()), "sleeping pool")
+            wait_for(pool.is_asleep, "sleeping pool")
             with _FAULTS[name](pool):
                 time.sleep(_FAULT_SECONDS)
                 signed, written = threads.map(_timed, (_sign, _write), (signer, writer))
         signatures.append(signed)
         writes.append(written)
-        pool.await_healthy()
+        pool.wait_until_healthy()
     return {
         "fault": name,
         "sign_ms": summary([milliseconds for milliseconds, _ in signatures]),
@@ -97,12 +96,11 @@ def _write(client: Pool) -> None:
 def _timed(call: Callable[[Pool], None], client: Pool) -> tuple[float, int]:
     """Retry a call until it succeeds; return the milliseconds in total and the number of failures."""
     began, failures = time.monotonic(), 0
-    while time.monotonic() - began < _RETRY_SECONDS:
+    for _ in attempts(_RETRY_SECONDS, _RETRY_PAUSE_SECONDS):
         try:
             call(client)
         except MHSMError:
             failures += 1
-            time.sleep(_RETRY_PAUSE_SECONDS)
         else:
             return 1000 * (time.monotonic() - began), failures
     raise RuntimeError(f"no request succeeded within {_RETRY_SECONDS:.0f} s after an idle period")

@@ -21,7 +21,6 @@ from typing import Any
 from benchmarks.bench_pool import BenchmarkPool
 from hsm_pool.client.aio import AsyncPool
 from hsm_pool.errors import MHSMError
-from hsm_pool.tools.chaos.under_test import PoolUnderTest
 from hsm_pool.tools.harness.temporary_data import temporary_data_directory
 
 CLIENTS = ("asyncio", "threads")
@@ -162,12 +161,11 @@ def _send(pool: BenchmarkPool, client: str, run: Run) -> Run:
 
 def _send_with_fault(pool: BenchmarkPool, client: str, run: Run, number: signal.Signals) -> None:
     """Signal partition 0, which gets all writes. A pause lasts until the end of the burst."""
-    target = PoolUnderTest(pool.directory)
     process_id = pool.connection.partitions[0].process_ids["partition"]
     assert process_id
 
     def fault() -> None:
-        target.signal_process(process_id, number)
+        pool.signal_process(process_id, number)
 
     run.fault = fault
     run.timeout_seconds += _FAULT_SECONDS
@@ -175,8 +173,8 @@ def _send_with_fault(pool: BenchmarkPool, client: str, run: Run, number: signal.
         _send(pool, client, run)
     finally:
         if number is signal.SIGSTOP:
-            target.signal_process(process_id, signal.SIGCONT)
-    pool.await_healthy()
+            pool.signal_process(process_id, signal.SIGCONT)
+    pool.wait_until_healthy()
 
 
 def _stored_versions(pool: BenchmarkPool, run: Run) -> int:

@@ -32,7 +32,7 @@ _NOISE_MS = 10.0
 class _Side:
     def __init__(self, stack: ExitStack, directory: Path, tree: Path) -> None:
         self._pool = stack.enter_context(closing(BenchmarkPool(directory, tree=tree, attended=False)))
-        self._pool.await_healthy()
+        self._pool.wait_until_healthy()
         # -P keeps benchmarks/secrets.py from hiding the standard module.
         worker = subprocess.Popen(
             [sys.executable, "-P", _WORKER, directory],
@@ -50,7 +50,7 @@ class _Side:
 
     def fail_over(self, fault: str) -> float:
         milliseconds = self.measure(f"{fault} {self._pool.connection.partitions[0].process_ids['partition']}")
-        self._pool.await_healthy()
+        self._pool.wait_until_healthy()
         return milliseconds
 
 

@@ -111,7 +111,7 @@ def _measurements(
     """Start a pool, and return its measurements by group and name."""
     pool = BenchmarkPool(directory, tree=tree)
     stack.callback(pool.close)
-    pool.activate()
+    pool.activate(pool.domain)
     with pool.client() as client:
         create_keys(client)
     clients = stack.enter_context(ClientProcesses(pool, _CLIENTS))

@@ -9,12 +9,12 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
-import time
 import urllib.request
 from pathlib import Path
 from typing import Final, Self
 
 from benchmarks.request import Request
+from hsm_pool.client.waiting import attempts
 from hsm_pool.node.provisioning.ports import free_ports
 
 _CREDENTIAL: Final = "Credential=any/20200101/us-east-1/secretsmanager/aws4_request"
@@ -51,16 +51,15 @@ class Emulator:
 
     def secret_request(self, value: str) -> Request:
         """Return the request that reads a secret."""
-        until = time.monotonic() + _START_SECONDS
-        while True:
+        for _ in attempts(_START_SECONDS, _POLL_SECONDS):
             try:
                 self._send(self._request("CreateSecret", {"Name": "benchmark", "SecretString": value}))
             except OSError:
-                if time.monotonic() > until or self._process.poll() is not None:
-                    raise RuntimeError("the emulator to compare with does not start") from None
-                time.sleep(_POLL_SECONDS)
+                if self._process.poll() is not None:
+                    break
             else:
                 return self._request("GetSecretValue", {"SecretId": "benchmark"})
+        raise RuntimeError("the emulator to compare with does not start")
 
     def _request(self, operation: str, content: dict[str, str]) -> Request:
         headers = (

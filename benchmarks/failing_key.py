@@ -19,7 +19,6 @@ from typing import Any
 from benchmarks.bench_pool import BenchmarkPool
 from hsm_pool.client.aio import AsyncPool
 from hsm_pool.errors import MHSMError
-from hsm_pool.tools.chaos.under_test import PoolUnderTest
 from hsm_pool.tools.harness.temporary_data import temporary_data_directory
 
 CLIENTS = ("asyncio", "threads")
@@ -80,7 +79,7 @@ async def measure(pool: BenchmarkPool, client: str, operation: str) -> dict[str,
         # The failing calls accumulate until the first ones time out.
         accumulating = await offer_healthy(_TIMEOUT_SECONDS)
         steady = await offer_healthy(_PHASE_SECONDS)
-        PoolUnderTest(pool.directory).signal_process(process_id, signal.SIGKILL)
+        pool.signal_process(process_id, signal.SIGKILL)
         after_kill = await offer_healthy(_PHASE_SECONDS)
         failing.cancel()
         with suppress(asyncio.CancelledError):
@@ -118,10 +117,10 @@ def main() -> int:
         closing(BenchmarkPool(directory, options=("--testing",), attended=False)) as pool,
     ):
         for name in ("healthy", "failing"):
-            pool.command("key", "create", name, "--type", "EC", "--curve", "P-256")
-        pool.command("fault", "add", "--status", "503", "--name", "failing")
+            pool.mhsm("key", "create", name, "--type", "EC", "--curve", "P-256")
+        pool.mhsm("fault", "add", "--status", "503", "--name", "failing")
         for client, operation in itertools.product(arguments.clients, arguments.operations):
-            pool.await_healthy()
+            pool.wait_until_healthy()
             rows.append(asyncio.run(measure(pool, client, operation)))
             print(_describe(rows[-1]), file=sys.stderr if arguments.json else sys.stdout, flush=True)
     is_met = all(row["within_target"] for row in rows)

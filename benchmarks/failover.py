@@ -11,12 +11,14 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING, Any
 
-from benchmarks.bench_pool import PARTITIONS, BenchmarkPool
+from benchmarks.bench_pool import BenchmarkPool
 from benchmarks.faults import LOAD_SECONDS, Load
 from benchmarks.summaries import tail
+from hsm_pool.client.waiting import attempts
 from hsm_pool.cloud.region_controls import Regions
 from hsm_pool.common.azure import azure_hosts
-from hsm_pool.tools.chaos.under_test import PARTS, PoolUnderTest
+from hsm_pool.limits import PARTITIONS
+from hsm_pool.tools.harness.local_pool import PARTS, wait_for
 
 if TYPE_CHECKING:
     from azure.keyvault.keys import KeyClient
@@ -40,7 +42,7 @@ class _Detection(threading.Thread):
         self._file = pool.directory / "fabric" / "status.json"
         self._index = index
         # The controller sees the recovery from the previous fault only in its next polling round.
-        pool.wait_for(lambda: self._look()[0], "whole pool in the eyes of the controller")
+        wait_for(lambda: self._look()[0], "whole pool in the eyes of the controller")
         self._before = self._look()
         self._ended = threading.Event()
         self.at: float | None = None
@@ -88,7 +90,7 @@ def lose_machines(pool: BenchmarkPool, runs: int, say: Callable[[str], None]) ->
     leaders = 0
     for run in range(runs):
         victim = run % PARTITIONS
-        leaders += pool.await_leader() == victim
+        leaders += pool.wait_for_leader() == victim
         status = pool.status(victim)
         incarnation = status.incarnation if status else 0
         detection = _Detection(pool, victim)
@@ -103,9 +105,9 @@ def lose_machines(pool: BenchmarkPool, runs: int, say: Callable[[str], None]) ->
 
             def whole(victim: int = victim, incarnation: int = incarnation) -> bool:
                 now = pool.status(victim)
-                return bool(now and now.incarnation > incarnation and now.fresh) and pool.all_fresh()
+                return bool(now and now.incarnation > incarnation and now.fresh) and pool.all_serve()
 
-            pool.wait_for(whole, "three serving partitions")
+            wait_for(whole, "three serving partitions")
             serving.append((time.monotonic() - began) * 1000)
             load.wait(LOAD_SECONDS)
             writes.append(load.writes.longest_ms())
@@ -113,7 +115,7 @@ def lose_machines(pool: BenchmarkPool, runs: int, say: Callable[[str], None]) ->
             write_waits += load.writes.waits_ms()
             crypto_waits += load.signatures.waits_ms()
         detections.append((detection.end() - began) * 1000)
-        pool.await_healthy()
+        pool.wait_until_healthy()
         if (run + 1) % 10 == 0:
             say(f"{run + 1} of {runs} machines lost")
     return {
@@ -149,7 +151,7 @@ def lose_primary(pool: BenchmarkPool, runs: int, say: Callable[[str], None]) -> 
             for name, (milliseconds, failures) in _fail_over(pool, number).items():
                 times.setdefault(name, []).append(milliseconds)
                 failed_calls += failures
-            pool.await_healthy()
+            pool.wait_until_healthy()
         summary = {
             "fault": f"the primary region is {fault}",
             "failed_calls": failed_calls,
@@ -184,7 +186,6 @@ def _primary_down(pool: BenchmarkPool, number: signal.Signals) -> Iterator[float
 
     ``mhsm region stop`` would tell the gateway, which here must detect the outage by itself.
     """
-    target = PoolUnderTest(pool.directory)
     connection = pool.connection
     victims = [entry.process_ids[part] for part in reversed(PARTS) for entry in connection.partitions]
     victims.append(connection.fabric_controller["process_id"])
@@ -192,14 +193,14 @@ def _primary_down(pool: BenchmarkPool, number: signal.Signals) -> Iterator[float
     if not supervisor or not all(victims):
         raise RuntimeError("a process of the primary region is not running")
     try:
-        target.signal_process(supervisor, signal.SIGSTOP)  # or it would restart them
+        pool.signal_process(supervisor, signal.SIGSTOP)  # or it would restart them
         began = time.monotonic()
         for process_id in filter(None, victims):
-            target.signal_process(process_id, number)
+            pool.signal_process(process_id, number)
         yield began
     finally:
         for process_id in filter(None, (*victims, supervisor)):
-            target.signal_process(process_id, signal.SIGCONT)
+            pool.signal_process(process_id, signal.SIGCONT)
 
 
 def _first_success(client: KeyClient, call: _Call, began: float) -> tuple[float, int]:
@@ -207,12 +208,11 @@ def _first_success(client: KeyClient, call: _Call, began: float) -> tuple[float,
     from azure.core.exceptions import AzureError
 
     failures = 0
-    while time.monotonic() < began + _WAIT_SECONDS:
+    for _ in attempts(_WAIT_SECONDS, _POLL_SECONDS):
         try:
             region = _serving_region(client, call)
         except AzureError:
             failures += 1
-            time.sleep(_POLL_SECONDS)
             continue
         if region != _EXTENSION:
             raise RuntimeError(f"the region {region} responded although it was down")

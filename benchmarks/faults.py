@@ -11,10 +11,12 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import Any, Self
 
-from benchmarks.bench_pool import PARTITIONS, BenchmarkPool
+from benchmarks.bench_pool import BenchmarkPool
 from benchmarks.summaries import tail
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError
+from hsm_pool.limits import PARTITIONS
+from hsm_pool.tools.harness.local_pool import wait_for
 
 LOAD_SECONDS = 0.5
 """How long there is load before a fault, and after it."""
@@ -122,7 +124,7 @@ def heal_seconds(pool: BenchmarkPool, index: int, kill: Callable[[], None]) -> f
         now = pool.status(index)
         return bool(now and now.incarnation > incarnation and now.fresh)
 
-    pool.wait_for(healed, f"healed partition {index}")
+    wait_for(healed, f"healed partition {index}")
     return time.monotonic() - began
 
 
@@ -141,7 +143,7 @@ def _pause(
     signatures: list[float] = []
     for repeat in range(repeats):
         say(f"a pause of {named}, {repeat + 1} of {repeats}")
-        victim = pool.await_leader() if part == "store_member" else repeat % PARTITIONS
+        victim = pool.wait_for_leader() if part == "store_member" else repeat % PARTITIONS
         process_id = pool.connection.partitions[victim].process_ids[part]
         if not process_id:
             raise RuntimeError(f"{named} does not run")
@@ -157,7 +159,7 @@ def _pause(
             load.wait(LOAD_SECONDS)
             writes += load.writes.waits_ms()
             signatures += load.signatures.waits_ms()
-        pool.await_healthy()
+        pool.wait_until_healthy()
     return {
         "fault": f"a pause of {_PAUSE_SECONDS:.0f} s of {named}",
         "write_ms": tail(writes),

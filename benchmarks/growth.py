@@ -46,7 +46,7 @@ def measure(
 
 
 def _measured(pool: BenchmarkPool, keys: int) -> dict[str, Any]:
-    pool.await_healthy()
+    pool.wait_until_healthy()
     with pool.client() as client:
         names = [f"keys/growth-{number % keys}" for number in range(_CALLS)]
         sign = _latencies(lambda name: client.sign(name, "ES256", _DIGEST), names)
@@ -58,7 +58,7 @@ def _measured(pool: BenchmarkPool, keys: int) -> dict[str, Any]:
     entries = pool.connection.partitions
     backup_directory = pool.directory.with_name("growth-backup")
     began = time.monotonic()
-    pool.command("backup", "create", "--output", str(backup_directory))
+    pool.mhsm("backup", "create", "--output", str(backup_directory))
     backup, size = time.monotonic() - began, _bytes(backup_directory)
     shutil.rmtree(backup_directory)
     return {
@@ -80,9 +80,9 @@ def _up_seconds(pool: BenchmarkPool) -> float:
     """Stop the pool and time its restart; afterwards it is unlocked and healthy again."""
     pool.close()
     began = time.monotonic()
-    pool.start()
+    pool.mhsm("up")
     took = time.monotonic() - began
-    pool.unlock()
+    pool.unlock(pool.domain)
     return took
 
 

@@ -76,7 +76,7 @@ def measure(plan: Plan, directory: Path, say: Say) -> dict[str, Any]:
                 server.wait_for_voters()
         settle_seconds = max(_VAULT_SETTLE_SECONDS, settled - time.monotonic())
         say(f"idle for {settle_seconds:.0f} s, then measured for {plan.idle_seconds:.0f} s")
-        processes = {"pool": pool.process_ids()} | {name: one.process_ids() for name, one in vaults.items()}
+        processes = {"pool": pool.processes()} | {name: one.process_ids() for name, one in vaults.items()}
         return {
             "start_seconds": starts,
             "idle": footprint.measure(processes, settle_seconds, plan.idle_seconds),

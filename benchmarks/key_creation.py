@@ -14,9 +14,10 @@ from itertools import count
 from typing import Any, Protocol
 from urllib.parse import urlsplit
 
-from benchmarks.bench_pool import PARTITIONS, BenchmarkPool
+from benchmarks.bench_pool import BenchmarkPool
 from benchmarks.request import Request
 from benchmarks.summaries import percentile, summary
+from hsm_pool.limits import PARTITIONS
 
 _WRITERS = 8
 _CALL_SECONDS = 30.0

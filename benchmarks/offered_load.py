@@ -21,9 +21,9 @@ from urllib.parse import unquote
 import pycurl
 from google.rpc import error_details_pb2, status_pb2
 
-from benchmarks.bench_pool import PARTITIONS
 from hsm_pool.client import calls
 from hsm_pool.client.connection import load_connection
+from hsm_pool.limits import PARTITIONS
 from mhsm.crypto.v1 import crypto_pb2
 
 ITEMS = 32

@@ -14,10 +14,11 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Self
 
-from benchmarks.bench_pool import PARTITIONS, BenchmarkPool
+from benchmarks.bench_pool import BenchmarkPool
 from benchmarks.offered_load import ITEMS, KEY, Load, Outcome, offered
 from benchmarks.summaries import percentile
 from hsm_pool.errors import KeyNotFound, MHSMError
+from hsm_pool.limits import PARTITIONS
 from hsm_pool.partition.core.access.roles import CRYPTO_USER
 from mhsm.keys.v1 import keys_pb2
 
@@ -132,7 +133,7 @@ def overload(pool: BenchmarkPool, seconds: float, say: Callable[[str], None]) ->
     done = sum(outcome.done + outcome.late for outcome in outcomes)
     cpu_ms_overloaded = cpu_seconds * 1000 / max(1, done)
     goodput = sum(outcome.done / outcome.seconds for outcome in outcomes)
-    pool.await_healthy()
+    pool.wait_until_healthy()
     lost = _lost(pool, writer.acknowledged)
     retry = [value for outcome in outcomes for value in outcome.retry_ms]
     return {

@@ -29,12 +29,12 @@ def _time_run(pool: BenchmarkPool) -> float:
 
 
 def _time_paused_run(pool: BenchmarkPool, partition: int) -> float:
-    pool.command("kill", str(partition), "--signal", "STOP")
+    pool.mhsm("kill", str(partition), "--signal", "STOP")
     try:
         return _time_run(pool)
     finally:
-        pool.command("kill", str(partition), "--signal", "CONT")
-        pool.await_healthy()
+        pool.mhsm("kill", str(partition), "--signal", "CONT")
+        pool.wait_until_healthy()
 
 
 def main() -> int:

@@ -76,7 +76,7 @@ def _say(text: str) -> None:
 @contextmanager
 def _attended_pool(directory: Path) -> Iterator[BenchmarkPool]:
     with closing(BenchmarkPool(directory / "pool")) as pool:
-        pool.activate()
+        pool.activate(pool.domain)
         yield pool
 
 
@@ -228,7 +228,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         except KeyboardInterrupt:
             _say("interrupted")
             return 130
-        except RuntimeError as error:
+        except (RuntimeError, TimeoutError) as error:
             _say(str(error))
             return 1
     result["seconds"] = round(time.monotonic() - began, 1)

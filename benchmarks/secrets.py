@@ -80,7 +80,7 @@ def _caller(pool: BenchmarkPool) -> str:
 
 
 def _measured(pool: BenchmarkPool, vaults: int, secrets: int) -> dict[str, Any]:
-    pool.await_healthy()
+    pool.wait_until_healthy()
     found = []
     with pool.client() as client:
         for number in range(_CALLS):

@@ -14,6 +14,7 @@ from pathlib import Path
 
 from benchmarks import footprint, pytest_session
 from benchmarks.bench_pool import BenchmarkPool
+from hsm_pool.client.waiting import attempts
 
 _PR_SET_CHILD_SUBREAPER = 36
 _EXIT_SECONDS = 60.0
@@ -26,7 +27,7 @@ def of_command(directory: Path, tree: Path) -> dict[str, float]:
     began = time.monotonic()
     with closing(BenchmarkPool(directory / "start", tree=tree, attended=False)) as pool:
         costs = {"cold start, seconds": time.monotonic() - began}
-        processes = footprint.with_descendants(pool.process_ids())
+        processes = footprint.with_descendants(pool.processes())
         command_cpu = _reaped_cpu_seconds() - cpu_before
         costs["cold start, CPU seconds"] = command_cpu + footprint.total_cpu_seconds(processes)
         if memory := footprint.memory(processes)["pss_mib"]:
@@ -66,13 +67,11 @@ def _reaping_orphans() -> Iterator[None]:
     prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
     try:
         yield
-        deadline = time.monotonic() + _EXIT_SECONDS
-        while time.monotonic() < deadline:
+        for _ in attempts(_EXIT_SECONDS, _POLL_SECONDS):
             try:
                 os.waitpid(-1, os.WNOHANG)
             except ChildProcessError:
                 return
-            time.sleep(_POLL_SECONDS)
         raise RuntimeError("a process of the pytest session is still running")
     finally:
         prctl(_PR_SET_CHILD_SUBREAPER, 0, 0, 0, 0)

@@ -14,7 +14,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
-from benchmarks.bench_pool import PARTITIONS, BenchmarkPool
+from benchmarks.bench_pool import BenchmarkPool
 from benchmarks.operations import (
     OPERATIONS,
     Mode,
@@ -24,6 +24,7 @@ from benchmarks.operations import (
     stub_call,
 )
 from hsm_pool.client.pool import Pool
+from hsm_pool.limits import PARTITIONS
 
 _RESPONSE_SECONDS = 60.0
 

@@ -14,26 +14,22 @@ import secrets
 import shutil
 import ssl
 import subprocess
-import time
 from collections.abc import Callable
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self
 
 from benchmarks.operations import Operation
 from benchmarks.processor_time import cpu_seconds
 from benchmarks.request import Request
 from hsm_pool.node.provisioning.ports import free_ports
-
-T = TypeVar("T")
-POLL_SECONDS: Final = 0.01
+from hsm_pool.tools.harness.local_pool import wait_for
 
 _PROGRAMS: Final = ("bao", "vault")
 _SETUP_DIRECTORY: Final = Path(__file__).resolve().parent.parent / ".programs" / "vault" / "bin"
 _KEY_TYPES: Final = {"ES256": "ecdsa-p256", "PS256": "rsa-2048", "A256GCM": "aes256-gcm96"}
 _CALL_SECONDS: Final = 30.0
-_WAIT_SECONDS: Final = 120.0
 _ENVIRONMENT: Final = {
     # The bundled Snowflake driver can probe cloud metadata addresses, and its keyring can start D-Bus.
     "SNOWFLAKE_DISABLE_PLATFORM_DETECTION": "true",
@@ -45,20 +41,6 @@ def installed() -> str | None:
     """Return the program on the PATH or the one that ``scripts/setup vault`` installs, or None."""
     path = os.pathsep.join([*os.get_exec_path(), str(_SETUP_DIRECTORY)])
     return next((found for name in _PROGRAMS if (found := shutil.which(name, path=path))), None)
-
-
-def wait_for(condition: Callable[[], T | None], what: str) -> T:
-    """Poll until ``condition`` returns a true value, and return that value.
-
-    Raises:
-        RuntimeError: It did not within two minutes.
-    """
-    until = time.monotonic() + _WAIT_SECONDS
-    while not (found := condition()):
-        if time.monotonic() > until:
-            raise RuntimeError(f"Vault has no {what} after {_WAIT_SECONDS:.0f} s")
-        time.sleep(POLL_SECONDS)
-    return found
 
 
 class Server:

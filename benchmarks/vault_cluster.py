@@ -20,10 +20,12 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from benchmarks.faults import LOAD_SECONDS, Waits
 from benchmarks.summaries import tail
-from benchmarks.vault import POLL_SECONDS, Server, wait_for
+from benchmarks.vault import Server
 from hsm_pool.node.provisioning.ports import free_ports
+from hsm_pool.tools.harness.local_pool import wait_for
 
 _NODES = 3
+_RETRY_SECONDS = 0.01
 _WRITE_SECONDS = 2.0
 """How long a client waits for a node before it tries the next; the same as for the pool's clients."""
 
@@ -136,7 +138,7 @@ class VaultCluster(Server):
             text = {"value": str(began)}
             while self._call(number % _NODES, "POST", "kv/written", text, _WRITE_SECONDS) is None:
                 number += 1
-                if ended.wait(POLL_SECONDS):
+                if ended.wait(_RETRY_SECONDS):
                     return
             written.success(began)
 

@@ -83,7 +83,7 @@ def compare(commit: str | None, samples: Mapping[str, _Rounds]) -> dict[str, Any
 
 def _start_pool(stack: ExitStack, directory: Path, tree: Path | None) -> tuple[key_creation.Server, Request]:
     pool = stack.enter_context(closing(BenchmarkPool(directory, tree=tree, attended=False)))
-    pool.await_healthy()
+    pool.wait_until_healthy()
     with pool.client() as client:
         create_keys(client)
     return key_creation.PoolUrl(pool), rest_request(ES256, pool)

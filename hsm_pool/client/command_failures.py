@@ -16,3 +16,12 @@ def reason_in(stderr: str) -> str:
         return str(json.loads(stderr.splitlines()[-1])["error"]["reason"])
     except (ValueError, LookupError, TypeError):
         return ""
+
+
+def error_lines(stderr: str) -> list[str]:
+    """Return the message, next steps and hints of a failed ``mhsm --json`` command, or else its stderr."""
+    try:
+        error = json.loads(stderr.splitlines()[-1])["error"]
+        return [error["message"], *error["next"], *error["hints"]]
+    except (ValueError, LookupError, TypeError):
+        return [stderr]

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, Self
 from hsm_pool import limits
 from hsm_pool.client import tokens
 from hsm_pool.client.azure import azure_environment
-from hsm_pool.client.command_failures import ETCD_UNUSABLE, reason_in
+from hsm_pool.client.command_failures import ETCD_UNUSABLE, error_lines, reason_in
 from hsm_pool.client.connection import Connection, RestConnection, load_connection
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.azure import azure_hosts
@@ -274,9 +274,9 @@ class Chaos:
     """Kills, pauses or disconnects one of the pool's three partitions, while the other two keep serving."""
 
     def __init__(self, pool: ManagedHSM, note: Callable[[str], None] = print) -> None:
-        from hsm_pool.tools.chaos.under_test import PoolUnderTest
+        from hsm_pool.tools.harness.local_pool import LocalPool
 
-        self._pool = PoolUnderTest(pool.directory)
+        self._pool = LocalPool(pool.directory)
         self._stopped: list[tuple[int, int]] = []
         self._note = note
 
@@ -352,10 +352,6 @@ def _mhsm(*arguments: str) -> str:
         timeout += 3 * limits.START_SECONDS_MAX
     done = subprocess.run(command, capture_output=True, text=True, timeout=timeout, check=False)
     if done.returncode:
-        try:
-            error = json.loads(done.stderr.splitlines()[-1])["error"]
-            text = "\n".join([error["message"], *error["next"], *error["hints"]])
-        except (ValueError, KeyError, IndexError):
-            text = done.stderr
+        text = "\n".join(error_lines(done.stderr))
         raise (_EtcdUnusable if reason_in(done.stderr) == ETCD_UNUSABLE else PoolNotStarted)(text)
     return done.stdout

@@ -98,7 +98,7 @@ class Chaos:
     def _kill_partition(self, index: int) -> None:
         status = self._pool.status(index)
         incarnation = status.incarnation if status else 0
-        self._pool.signal(index, "partition", signal.SIGKILL)
+        self._pool.send_signal(index, "partition", signal.SIGKILL)
         until(
             lambda: (s := self._pool.status(index)) is not None and s.incarnation > incarnation,
             60,

@@ -122,7 +122,7 @@ class Round:
                     self._recover()
                     until(lambda: holder(self._fabric) not in {None, victim}, 30, "another holder")
             case _:
-                self._pool.signal(victim, kind, signal.SIGKILL)
+                self._pool.send_signal(victim, kind, signal.SIGKILL)
         if kind != "pause":
             self._recover()
 

@@ -67,7 +67,7 @@ def test_failing_key_fails_if_the_healthy_key_is_slower_or_fails(
     async def offer(_, name, *__):
         return next(phases) if name == "healthy" else []
 
-    for name in ("BenchmarkPool", "PoolUnderTest", "temporary_data_directory"):
+    for name in ("BenchmarkPool", "temporary_data_directory"):
         monkeypatch.setattr(failing_key, name, MagicMock())
     monkeypatch.setattr(failing_key, "_offer", offer)
     monkeypatch.setattr(sys, "argv", ["failing-key", "--clients", "threads", "--operations", "read"])

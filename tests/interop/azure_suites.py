@@ -194,7 +194,7 @@ def killing(pool: BenchmarkPool, chance: random.Random) -> Iterator[Counter[int]
 
     def kill() -> None:
         while not over.wait(chance.uniform(0.5, 3.0)):
-            if pool.all_fresh():
+            if pool.all_serve():
                 index = chance.randrange(3)
                 with suppress(ProcessLookupError):  # it has just exited
                     pool.kill(index, "partition")
@@ -277,8 +277,8 @@ def run(
                 extra_variables: dict[str, str] = {}
                 named: list[str] = []
                 if suite.active:
-                    pool.activate()
-                    pool.command("vault", "create", _VAULT, "--sku", "premium")
+                    pool.activate(pool.domain)
+                    pool.mhsm("vault", "create", _VAULT, "--sku", "premium")
                     place_of_pool = ["--data-dir", str(pool.directory)]
                     named = [sys.executable, "-m", "hsm_pool.cli", "vault", "run", *place_of_pool, "--"]
                     extra_variables |= stack.enter_context(external_keys(pool, port))
@@ -346,7 +346,7 @@ def run_go(
         options = ("--name", _HSM, "--external-key-manager", f"localhost:{port}", *pool_options)
         pool = BenchmarkPool(Path(temporary) / "pool", options=options, attended=False)
         stack.enter_context(closing(pool))
-        pool.command("vault", "create", _VAULT, "--sku", "premium")
+        pool.mhsm("vault", "create", _VAULT, "--sku", "premium")
         variables = {
             "AZURE_RECORD_MODE": "live",
             "AZURE_KEYVAULT_URL": f"https://{_VAULT}.vault.azure.net/",

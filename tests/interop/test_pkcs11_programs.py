@@ -248,7 +248,7 @@ def test_no_handshake_fails_while_partitions_are_killed(workspace: Workspace, po
             client.start()
             for step in range(9):
                 before = count
-                assert pool.signal(step % 3, "partition", signal.SIGKILL)
+                assert pool.send_signal(step % 3, "partition", signal.SIGKILL)
                 until(lambda before=before: count > before + 10, 120, "more handshakes")
                 pool.await_states(["SERVING"] * 3, 200)
             over.set()

@@ -148,5 +148,5 @@ def drain_and_kill(pool: RunningPool, await_calls: Callable[[str], None]) -> Non
         await_calls("a drain")
         fabric.resume(0)
     await_calls("a resume")
-    assert pool.signal(1, "partition", signal.SIGKILL)
+    assert pool.send_signal(1, "partition", signal.SIGKILL)
     await_calls("a kill -9")

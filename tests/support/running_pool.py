@@ -13,7 +13,6 @@ import os
 import shutil
 import signal
 import subprocess
-import time
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
@@ -26,13 +25,14 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 
 from hsm_pool.cli.common.exit_codes import UNKNOWN, UNREACHABLE
 from hsm_pool.client.calls import Call
-from hsm_pool.client.connection import Connection, NoConnection, load_connection
+from hsm_pool.client.connection import NoConnection
 from hsm_pool.client.errors import CallIndefinite, PoolUnreachable
 from hsm_pool.client.pool import Pool
 from hsm_pool.client.transport.channels import OPTIONS
+from hsm_pool.client.waiting import attempts, wait_until
 from hsm_pool.errors import CommitUnknown, MHSMError, NotFresh, PartitionStarting, StoreUnavailable
+from hsm_pool.tools.harness.local_pool import LocalPool
 from mhsm.crypto.v1 import crypto_pb2
-from mhsm.enclave.v1 import enclave_pb2
 from mhsm.security_domain.v1 import security_domain_pb2
 from security_domain import submission
 from security_domain.officers import self_signed_certificate
@@ -43,6 +43,7 @@ T = TypeVar("T")
 ROOT = Path(__file__).resolve().parents[2]
 SECONDS_MIN = 60.0
 """The minimum timeout: a busy machine is slow, and sometimes stalls for several seconds."""
+_POLL_SECONDS = 0.1
 CHANNEL_OPTIONS = tuple(
     {
         **dict(OPTIONS),
@@ -103,16 +104,13 @@ def until(condition: Callable[[], T | None], seconds: float, what: str | Callabl
 
     A wait longer than ``seconds`` is reported as an extra retry; it fails after SECONDS_MIN at the earliest.
     """
-    started, limit = time.monotonic(), max(seconds, SECONDS_MIN)
-    while True:
-        waited = time.monotonic() - started  # read first: one check follows the limit even after a stall
-        if (value := condition()) or waited > limit:
-            break
-        time.sleep(min(0.05 + waited / 20, 0.25))  # polling competes with the pool for the CPU
+    if value := wait_until(condition, seconds, _POLL_SECONDS):
+        return value
+    limit = max(seconds, SECONDS_MIN)
+    value = wait_until(condition, limit - seconds, _POLL_SECONDS)
     if not value:
         raise AssertionError(f"not within {limit} s: {what if isinstance(what, str) else what()}")
-    if waited > seconds:
-        report_retry(f"wait longer than {seconds} s for {what if isinstance(what, str) else 'a condition'}")
+    report_retry(f"wait longer than {seconds} s for {what if isinstance(what, str) else 'a condition'}")
     return value
 
 
@@ -163,15 +161,13 @@ class RetryingPool(Pool):
 
     def _retry(self, send: Callable[[Call[T]], T], call: Call[T], errors: tuple[type[MHSMError], ...]) -> T:
         idempotent = call.kind in {"read", "crypto"} or getattr(call.request, "request_id", "")
-        deadline = time.monotonic() + (self._timeout_seconds or SECONDS_MIN)
-        while True:
+        for is_last in attempts(self._timeout_seconds or SECONDS_MIN, _POLL_SECONDS):
             try:
                 return send(call)
             except errors as error:
-                if time.monotonic() > deadline or not (error.definite or idempotent):
+                if is_last or not (error.definite or idempotent):
                     raise
                 report_retry(f"{call.method} at one partition after {type(error).__name__}")
-            time.sleep(0.1)
 
 
 class PoolSetupError(Exception):
@@ -186,11 +182,11 @@ def _setting_up() -> Iterator[None]:
         raise PoolSetupError(str(error)) from error
 
 
-class PoolAccess:
-    """What a client and the officers can do with a pool, however it runs."""
+class PoolAccess(LocalPool):
+    """Adds officers whose keys are in memory, and the timeouts and retry reports that tests need."""
 
     def __init__(self, directory: Path) -> None:
-        self.directory = directory
+        super().__init__(directory)
         self.officers: list[TestOfficer] = []
         self.file = b""
 
@@ -241,13 +237,6 @@ class PoolAccess:
             names = [deleted.key.name.rpartition("/versions/")[0] for deleted in user.list_deleted_keys()]
             list(threads.map(user.purge_deleted_key, names))
 
-    # -- inspection ----------------------------------------------------------------------
-
-    @property
-    def connection(self) -> Connection:
-        """The connection file, reloaded on every access."""
-        return load_connection(self.directory)
-
     def client(self, name: str = "application", **options: Any) -> Pool:
         """Connect as one of the clients."""
         return RetryingPool(self.connection, name, **{"timeout_seconds": SECONDS_MIN, **options})
@@ -264,28 +253,9 @@ class PoolAccess:
                 break
         return None
 
-    def states(self) -> list[str]:
-        """Return the state of each partition, or "" for one that does not respond."""
-        names = []
-        for index in range(3):
-            status = self.status(index)
-            name = enclave_pb2.PartitionState.Name(status.state) if status else ""
-            names.append(name.removeprefix("PARTITION_STATE_"))
-        return names
-
     def await_states(self, wanted: list[str], seconds: float = 120.0) -> None:
         """Wait until the partitions are in these states, and the serving ones hold a lease."""
-
-        def reached() -> bool:
-            statuses = map(self.status, range(3))  # lazy: each status costs a TLS handshake
-            return all(
-                status is not None
-                and enclave_pb2.PartitionState.Name(status.state) == f"PARTITION_STATE_{name}"
-                and (status.fresh or name != "SERVING")
-                for status, name in zip(statuses, wanted, strict=True)
-            )
-
-        until(reached, seconds, lambda: f"partitions {wanted}, now {self.states()}")
+        until(lambda: self.has_states(wanted), seconds, lambda: f"partitions {wanted}, now {self.states()}")
 
 
 class RunningPool(PoolAccess):
@@ -302,59 +272,33 @@ class RunningPool(PoolAccess):
             self.down()  # a slow pool would keep starting, with no owner to stop it
             raise
 
-    # -- lifecycle -----------------------------------------------------------------------
+    def mhsm(self, *arguments: str) -> dict[str, Any]:
+        return json.loads(mhsm(*arguments, "--data-dir", str(self.directory), "--json").stdout)
 
     def up(self) -> dict[str, Any]:
         """Start the pool, creating it on first use."""
         attended = ("--attended",) if self.attended else ()
-        output = mhsm("up", *attended, *self._options, "--data-dir", str(self.directory), "--json").stdout
-        result: dict[str, Any] = json.loads(output)
-        return result
+        return self.mhsm("up", *attended, *self._options)
 
     def down(self) -> None:
-        """Stop it, if it runs."""
         if (self.directory / "connection.json").exists():
-            mhsm("down", "--data-dir", str(self.directory), "--json")
+            self.mhsm("down")
 
-    def process_id(self, index: int, what: str) -> int | None:
-        """Return the process id of a partition's part: partition, store_member or node_agent."""
-        return self.connection.partitions[index].process_ids.get(what)
-
-    def all_process_ids(self) -> list[int]:
-        """Return the ids of all processes of the pool."""
-        connection = self.connection
-        found = [connection.supervisor_process_id, connection.fabric_controller["process_id"]]
-        for entry in connection.partitions:
-            found.extend(value for value in entry.process_ids.values())
-        return [value for value in found if value]
-
-    # -- fault injection -----------------------------------------------------------------
-
-    def signal(self, index: int, what: str, number: signal.Signals) -> int | None:
-        """Send a signal to one process of a partition; returns its id, None if it was gone."""
-        process_id = self.process_id(index, what)
-        if process_id is None:
-            return None
-        try:
+    def signal_process(self, process_id: int, number: signal.Signals) -> bool:
+        """Skip the ownership check, which would drop a fault after a test has damaged the pool's files."""
+        with contextlib.suppress(ProcessLookupError):
             os.kill(process_id, number)
-        except ProcessLookupError:
-            return None
-        return process_id
+            return True
+        return False
 
     @contextlib.contextmanager
     def paused(self, index: int, *parts: str) -> Iterator[None]:
         """Stop processes of a partition for a while (SIGSTOP)."""
-        stopped = [
-            process_id
-            for part in parts
-            if (process_id := self.signal(index, part, signal.SIGSTOP)) is not None
-        ]
-        try:
+        with contextlib.ExitStack() as stack:
+            for part in parts:
+                if process_id := self.send_signal(index, part, signal.SIGSTOP):
+                    stack.callback(self.signal_process, process_id, signal.SIGCONT)
             yield
-        finally:
-            for process_id in stopped:
-                with contextlib.suppress(ProcessLookupError):
-                    os.kill(process_id, signal.SIGCONT)
 
     def lose_disk(self, index: int) -> None:
         """Delete the on-disk state of a partition and its store member, and kill both.
@@ -366,16 +310,14 @@ class RunningPool(PoolAccess):
             (node / "partition" / "head").unlink()
             shutil.rmtree(node / "store" / "member")
             for part in ("store_member", "partition"):
-                self.signal(index, part, signal.SIGKILL)
+                self.send_signal(index, part, signal.SIGKILL)
 
     def kill_everything(self) -> None:
         """Kill all three partitions and agents at once; the supervisor starts them again."""
         victims = [self.process_id(index, "node_agent") for index in range(3)]
         partitions = [self.process_id(index, "partition") for index in range(3)]
-        for process_id in [*partitions, *victims]:
-            if process_id:
-                with contextlib.suppress(ProcessLookupError):
-                    os.kill(process_id, signal.SIGKILL)
+        for process_id in filter(None, [*partitions, *victims]):
+            self.signal_process(process_id, signal.SIGKILL)
 
     def ceremony_child(self, index: int) -> int | None:
         """Return the process id of a partition's ceremony child, None while it has none."""

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from pathlib import Path
 from types import TracebackType
 from typing import Self
 
 import grpc
 
 from hsm_pool.client.connection import Connection
+from hsm_pool.tools.harness.local_pool import store_credentials
 from mhsm.etcd.v3 import rpc_pb2, rpc_pb2_grpc
 
 
@@ -21,16 +21,10 @@ class StoreAccess:
     """Reads and writes raw keys, without the pool's prefix."""
 
     def __init__(self, connection: Connection, index: int = 0) -> None:
-        store = connection.store
-        credentials = grpc.ssl_channel_credentials(
-            Path(store["ca_file"]).read_bytes(),
-            Path(store["key_file"]).read_bytes(),
-            Path(store["certificate_file"]).read_bytes(),
-        )
-        self._prefix = store["prefix"].encode()
+        self._prefix = connection.store["prefix"].encode()
         self._channel = grpc.secure_channel(
             connection.partitions[index].store_endpoint,
-            credentials,
+            store_credentials(connection),
             options=[("grpc.max_receive_message_length", 256 * 1024 * 1024)],
         )
         self._kv = rpc_pb2_grpc.KVStub(self._channel)

@@ -11,12 +11,12 @@ import itertools
 import json
 import os
 import subprocess
-import time
 from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from hsm_pool.client.waiting import attempts
 from hsm_pool.common.audit.audit_record import AuditRecord
 from hsm_pool.common.process import interpreter
 from hsm_pool.partition.audit import query
@@ -27,7 +27,6 @@ from hsm_pool.tools.chaos.observations import Findings
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
 from hsm_pool.tools.chaos.workloads.workload import Workload
 from hsm_pool.tools.chaos.workloads.writes import Writes
-from hsm_pool.tools.harness.operator_command import mhsm
 
 _KNOWN_KEY: Final = "chaos-known"
 _CONVERGENCE_SECONDS: Final = 30.0
@@ -78,20 +77,19 @@ class Invariants:
         The comparison is repeated, because even an idle pool commits transactions of its own, so the
         partitions may differ briefly.
         """
-        until = time.monotonic() + _CONVERGENCE_SECONDS
-        while wrong := differing_heads(pool.statuses()):
-            if time.monotonic() > until:
-                self._findings.add("broken invariant", wrong)
+        for _ in attempts(_CONVERGENCE_SECONDS):
+            wrong = differing_heads(pool.statuses())
+            if not wrong:
                 return
+        self._findings.add("broken invariant", wrong)
 
     def _check_audit(self, pool: PoolUnderTest, workloads: Sequence[Workload]) -> None:
         """Verify each partition's audit log (guarantee G7, audit).
 
         A log must contain every key creation in the pool, and the key reads that its own partition denied.
         """
-        at = ("--data-dir", str(pool.directory))
         try:
-            mhsm("audit", "verify", *at, *_known_losses(pool))
+            pool.mhsm("audit", "verify", *_known_losses(pool))
         except RuntimeError as error:
             self._findings.add("broken invariant", str(error))
         local = (workload for workload in workloads if workload.context.pool.directory == pool.directory)

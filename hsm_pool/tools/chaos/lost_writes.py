@@ -38,7 +38,8 @@ from hsm_pool.limits import AUDIT_PAGE_RECORDS_MAX
 from hsm_pool.partition.core.access.roles import CRYPTO_AUDITOR
 from hsm_pool.tools.chaos.checkers.committed import Committed, State
 from hsm_pool.tools.chaos.gate import Gate
-from hsm_pool.tools.chaos.under_test import PARTITIONS, PoolUnderTest
+from hsm_pool.tools.chaos.under_test import PoolUnderTest
+from hsm_pool.tools.harness.local_pool import PARTITIONS
 from mhsm.audit.v1 import audit_pb2
 
 SCOPE_PREFIX: Final = "/keys/mhsm-chaos-"

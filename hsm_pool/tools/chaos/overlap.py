@@ -16,7 +16,7 @@ from hsm_pool.tools.chaos.faults.classes import CLASS_OF, DISK_LOSSES, OUTAGES
 from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault
 from hsm_pool.tools.chaos.injector import FaultInjector
 from hsm_pool.tools.chaos.result import FaultRecord, Overlap
-from hsm_pool.tools.chaos.under_test import PARTITIONS
+from hsm_pool.tools.harness.local_pool import PARTITIONS
 
 _SHORT_SECONDS: Final = (0.3, 1.5)
 _LONG_SECONDS: Final = (4.5, 6.0)

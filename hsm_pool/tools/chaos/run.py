@@ -37,14 +37,15 @@ from hsm_pool.tools.chaos.overlap import OverlapInjector, class_pairs
 from hsm_pool.tools.chaos.own_disk import OwnDisk
 from hsm_pool.tools.chaos.plan import ALL, REGION_FAULTS, Plan, PlanRefused
 from hsm_pool.tools.chaos.result import Arrivals, FaultRecord, Result, overlapping_pairs
-from hsm_pool.tools.chaos.under_test import PoolUnderTest, RecoveryTimeout
+from hsm_pool.tools.chaos.under_test import PoolUnderTest
 from hsm_pool.tools.chaos.watch import Watch, partition_memory_mib
 from hsm_pool.tools.chaos.workloads import WORKLOADS
 from hsm_pool.tools.chaos.workloads.program import Program
 from hsm_pool.tools.chaos.workloads.recorded import RecordedWorkload
 from hsm_pool.tools.chaos.workloads.workload import Workload, WorkloadContext, is_rejection
 from hsm_pool.tools.chaos.workloads.writes import Writes
-from hsm_pool.tools.harness.operator_command import down, mhsm
+from hsm_pool.tools.harness.local_pool import RecoveryTimeout
+from hsm_pool.tools.harness.operator_command import mhsm
 from hsm_pool.tools.harness.temporary_data import cleanup_process
 
 Say = Callable[[str], None]
@@ -114,6 +115,7 @@ def _temporary_pool(plan: Plan, say: Say) -> Iterator[PoolUnderTest]:
             disk.create()
             directory = disk.directory
         data = directory / "data"
+        pool = PoolUnderTest(data)
         options = plan.pool_options()
         if plan.needs_regions:
             options.append("--testing")  # for the lag
@@ -123,11 +125,11 @@ def _temporary_pool(plan: Plan, say: Say) -> Iterator[PoolUnderTest]:
                 try:  # an interruption may come as soon as the pool serves
                     mhsm("up", "--ignore-env", "--activate", "--data-dir", str(data), *options, warn=say)
                     if plan.needs_regions and not is_region(data):
-                        mhsm("region", "add", "uksouth", "--data-dir", str(data))
+                        pool.mhsm("region", "add", "uksouth")
                     say(f"a new pool serves after {time.monotonic() - began:.1f} s")
-                    yield PoolUnderTest(data)
+                    yield pool
                 finally:
-                    down(data)
+                    pool.down()
         finally:
             if disk:
                 disk.unmount()

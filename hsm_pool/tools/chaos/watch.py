@@ -17,8 +17,9 @@ from hsm_pool.tools.chaos.checkers.chain import ChainWatch
 from hsm_pool.tools.chaos.gate import Gate
 from hsm_pool.tools.chaos.observations import Findings, Observations
 from hsm_pool.tools.chaos.result import Sample
-from hsm_pool.tools.chaos.under_test import PARTITIONS, PoolUnderTest, serves, status_of
+from hsm_pool.tools.chaos.under_test import PoolUnderTest
 from hsm_pool.tools.harness.failed_threads import FailedThreads
+from hsm_pool.tools.harness.local_pool import PARTITIONS, serves, status_of
 
 _POLL_SECONDS: Final = 0.25
 _STATUS_SECONDS: Final = 0.5

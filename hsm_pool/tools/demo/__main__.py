@@ -17,8 +17,9 @@ from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError, PoolLocked
 from hsm_pool.tools.demo import files, maintenance
 from hsm_pool.tools.demo.workload import Ledger, Workload
-from hsm_pool.tools.harness.attended_pool import AttendedPool, Domain, wait_for
+from hsm_pool.tools.harness.attended_pool import AttendedPool, Domain
 from hsm_pool.tools.harness.interruption import interruptible
+from hsm_pool.tools.harness.local_pool import wait_for
 from hsm_pool.tools.harness.operator_command import mhsm
 from mhsm.keys.v1 import keys_pb2
 
@@ -54,7 +55,7 @@ class Demo:
         check_files = self._use_keys()
         version = maintenance.release(self._pool, self._firmware_keys)
         self.say(f"built, signed and published firmware version {version}")
-        workload = Workload(self._pool.data, "keys/signing-ec", self._seed)
+        workload = Workload(self._pool.directory, "keys/signing-ec", self._seed)
         workload.pause_seconds = _MAINTENANCE_PAUSE_SECONDS
         workload.start()
         try:
@@ -94,7 +95,7 @@ class Demo:
 
     def _use_keys(self) -> Callable[[Pool], None]:
         """Sign one file and encrypt another. Return a check that a pool still verifies and decrypts them."""
-        with Pool.connect(self._pool.data) as pool:
+        with Pool.connect(self._pool.directory) as pool:
             rsa = pool.create_key("signing-rsa", key_type=keys_pb2.KEY_TYPE_RSA, size_bits=3072)
             pool.create_key("signing-ec", key_type=keys_pb2.KEY_TYPE_EC, curve=keys_pb2.CURVE_P256)
             pool.create_key("wrapping-aes", key_type=keys_pb2.KEY_TYPE_OCT, size_bits=256)
@@ -190,7 +191,7 @@ class Demo:
         """Kill all partitions, and check that the pool is locked. Return the milliseconds to unlock it."""
         self._pool.lock()
         try:
-            with Pool.connect(self._pool.data) as pool:
+            with Pool.connect(self._pool.directory) as pool:
                 pool.get_key("keys/signing-ec")
         except PoolLocked as error:
             self.say(f"kill -9 of all three partitions; a client is told: {error.message}")
@@ -216,7 +217,7 @@ class Demo:
 
     def _compare(self, ledger: Ledger, check_files: Callable[[Pool], None]) -> set[str]:
         """Return the ids of the keys that lack an acknowledged write."""
-        with Pool.connect(self._pool.data) as pool:
+        with Pool.connect(self._pool.directory) as pool:
             lost = ledger.lost(pool)
             check_files(pool)
         if lost:

@@ -9,7 +9,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from hsm_pool.limits import PARTITIONS
-from hsm_pool.tools.harness.attended_pool import AttendedPool, wait_for
+from hsm_pool.tools.harness.attended_pool import AttendedPool
+from hsm_pool.tools.harness.local_pool import wait_for
 
 _POLL_SECONDS = 0.1
 
@@ -30,7 +31,7 @@ def patch(pool: AttendedPool, version: int, on_patched: Callable[[int], None]) -
     def watch() -> None:
         while remaining and not finished.wait(_POLL_SECONDS):
             # A status command for each poll would take CPU time from the patch.
-            status = json.loads((pool.data / "fabric/status.json").read_bytes())
+            status = json.loads((pool.directory / "fabric/status.json").read_bytes())
             for index in status["work"].get("done", ()):
                 if index in remaining:
                     remaining.remove(index)

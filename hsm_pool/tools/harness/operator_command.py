@@ -5,16 +5,13 @@ from __future__ import annotations
 import json
 import subprocess
 from collections.abc import Callable
-from contextlib import suppress
-from pathlib import Path
 from typing import Any
 
-from hsm_pool.client.command_failures import STILL_STARTING, UNREACHABLE, reason_in
+from hsm_pool.client.command_failures import STILL_STARTING, UNREACHABLE, error_lines, reason_in
 from hsm_pool.common.process import interpreter
-from hsm_pool.tools.harness.interruption import defer_signals
 
 
-class _StillStarting(RuntimeError):
+class StillStarting(RuntimeError):
     """``mhsm up`` stopped waiting before the pool was ready. The pool is still starting in the background."""
 
 
@@ -31,11 +28,8 @@ def mhsm(*arguments: str, warn: Callable[[str], None] = lambda _: None) -> dict[
     if code == UNREACHABLE:
         code, output, errors = _run(arguments)
     if code:
-        failure = _StillStarting if reason_in(errors) == STILL_STARTING else RuntimeError
-        with suppress(ValueError, LookupError):
-            error = json.loads(errors.splitlines()[-1])["error"]
-            errors = "; ".join([error["message"], *error["next"], *error["hints"]])
-        raise failure(f"mhsm {' '.join(arguments[:2])}: {errors.strip()}")
+        failure = StillStarting if reason_in(errors) == STILL_STARTING else RuntimeError
+        raise failure(f"mhsm {' '.join(arguments[:2])}: {'; '.join(error_lines(errors)).strip()}")
     for line in errors.splitlines():
         if line.startswith("warning: "):
             warn(line)
@@ -60,22 +54,3 @@ def _run(arguments: tuple[str, ...]) -> tuple[int, str, str]:
             command.communicate()
             raise
     return command.returncode, output, errors
-
-
-def start_existing(data: Path) -> None:
-    """Start an existing pool with ``mhsm up``.
-
-    If the command times out, return without an error. The pool then continues to start in the background.
-    """
-    with suppress(_StillStarting):
-        mhsm("up", "--ignore-env", "--data-dir", str(data))
-
-
-def down(data: Path) -> None:
-    """Stop a pool with ``mhsm down``, even if it is still starting. Do nothing if ``data`` does not exist.
-
-    Signals such as Ctrl-C are deferred until the command has finished.
-    """
-    if data.exists():
-        with defer_signals():
-            mhsm("down", "--data-dir", str(data))

@@ -68,7 +68,7 @@ class Rehearsal:
             domain = Domain.with_new_officers(self._directory)
             with self.step("download", "three officers verified their shares (quorum two); A is active"):
                 lost.activate(domain)
-            with Pool.connect(lost.data) as pool:
+            with Pool.connect(lost.directory) as pool:
                 with self.step(
                     "fill", f"created {self._count} keys of each type, with versions and deletions"
                 ):
@@ -78,7 +78,7 @@ class Rehearsal:
                 ):
                     before = keys.record(pool, self.progress_callback("recorded"), use=True)
             what = "created custom roles and role assignments at pool and key scope"
-            with self.step("roles", what), Pool.connect(lost.data, "administrator") as administrator:
+            with self.step("roles", what), Pool.connect(lost.directory, "administrator") as administrator:
                 roles.create(administrator)
                 roles_before = roles.record(administrator)
             lost.lock()
@@ -98,9 +98,9 @@ class Rehearsal:
             with self.step("restore", "restored the backup in pool B"):
                 recovered.restore(backup)
             what = "compared every key, version, attribute, signature, ciphertext and role"
-            with self.step("compare", what), Pool.connect(recovered.data) as pool:
+            with self.step("compare", what), Pool.connect(recovered.directory) as pool:
                 wrong = keys.mismatches(before, pool, self.progress_callback("compared"))
-                with Pool.connect(recovered.data, "administrator") as administrator:
+                with Pool.connect(recovered.directory, "administrator") as administrator:
                     wrong += roles.mismatches(roles_before, administrator)
         finally:
             recovered.stop()

@@ -20,9 +20,9 @@ from hsm_pool.tools.chaos.faults import FAULTS
 from hsm_pool.tools.chaos.faults.fault import ActiveFault, not_injected
 from hsm_pool.tools.chaos.faults.signals import signal_victims
 from hsm_pool.tools.chaos.plan import ALL, PlanRefused
-from hsm_pool.tools.chaos.under_test import PARTITIONS, PoolUnderTest
+from hsm_pool.tools.chaos.under_test import PoolUnderTest
 from hsm_pool.tools.chaos.workloads.workload import is_rejection
-from hsm_pool.tools.harness.operator_command import mhsm
+from hsm_pool.tools.harness.local_pool import PARTITIONS
 from mhsm.keys.v1 import keys_pb2
 
 EXPIRE_TOKENS: Final = "expire-tokens"
@@ -86,13 +86,12 @@ def _pause(index: int, subject: Subject) -> ActiveFault:
 
 
 def _patch(subject: Subject) -> ActiveFault:
-    directory = f"--data-dir={subject.pool.directory}"
-    version = mhsm("firmware", "release", directory)["version"]
+    version = subject.pool.mhsm("firmware", "release")["version"]
     errors: list[RuntimeError] = []
 
     def patch() -> None:
         try:
-            mhsm("fabric", "patch", str(version), directory)
+            subject.pool.mhsm("fabric", "patch", str(version))
         except RuntimeError as error:
             errors.append(error)
 

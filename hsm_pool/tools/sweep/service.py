@@ -18,7 +18,8 @@ from hsm_pool.errors import MHSMError
 from hsm_pool.partition.services.testing import fault_targets
 from hsm_pool.tools.chaos.faults.fault import ActiveFault
 from hsm_pool.tools.chaos.program_process import ProgramProcess
-from hsm_pool.tools.chaos.under_test import PoolUnderTest, RecoveryTimeout
+from hsm_pool.tools.chaos.under_test import PoolUnderTest
+from hsm_pool.tools.harness.local_pool import RecoveryTimeout
 from hsm_pool.tools.sweep.events import (
     EVENTS,
     EXPIRE_TOKENS,

@@ -567,13 +567,13 @@ def test_revocation_under_chaos(pool: RunningPool, clients: Clients, seed: int, 
             signers.start()
             victim, part = chosen.randrange(3), chosen.choice(["partition", "store_member", "node_agent"])
             number_of_signal = chosen.choice([signal.SIGSTOP, signal.SIGKILL])
-            stopped = pool.signal(victim, part, number_of_signal)
+            stopped = pool.send_signal(victim, part, number_of_signal)
             try:
                 administrator.delete_role_assignment(given.name, given.scope)
                 acknowledged = time.monotonic()
             finally:
                 if number_of_signal == signal.SIGSTOP and stopped is not None:
-                    pool.signal(victim, part, signal.SIGCONT)
+                    pool.send_signal(victim, part, signal.SIGCONT)
             try:
                 until(lambda: all(signers.denied_at(index) for index in range(3)), 90, "three denials")  # noqa: B023
             finally:

@@ -254,13 +254,13 @@ def killed_while_it_works(pool: RunningPool, location: Location, phase: str, *, 
         deadline = time.monotonic() + 60
         while now().phase not in {wanted, over} and time.monotonic() < deadline:
             pass  # each poll is an RPC
-        assert pool.signal(0, "partition", signal.SIGSTOP)
+        assert pool.send_signal(0, "partition", signal.SIGSTOP)
         seen = now()  # current state, returned once the paused partition's lease expires
         landed = seen.phase == wanted and seen.records_left > 0
         if landed and kill_all:
             pool.kill_everything()
         else:
-            assert pool.signal(0, "partition", signal.SIGKILL if landed else signal.SIGCONT)
+            assert pool.send_signal(0, "partition", signal.SIGKILL if landed else signal.SIGCONT)
         thread.join(90)
         assert not thread.is_alive()
     # A caller that is waiting when the pool becomes locked gets an error.
@@ -367,7 +367,7 @@ def test_a_backup_stays_incomplete_if_its_partition_is_killed(filled: RunningPoo
     location = str(tmp_path / "backup")
 
     def kill(what: str, done: int, total: int) -> None:
-        victim = filled.signal(0, "partition", signal.SIGKILL)
+        victim = filled.send_signal(0, "partition", signal.SIGKILL)
         assert victim is not None
         filled.await_states(["SERVING"] * 3)
 

@@ -51,7 +51,7 @@ def kill(pool: RunningPool, victim: str) -> None:
         os.kill(child, signal.SIGKILL)
         return
     incarnation = pool.status(PARTITION).incarnation
-    assert pool.signal(PARTITION, "partition", signal.SIGKILL)
+    assert pool.send_signal(PARTITION, "partition", signal.SIGKILL)
     until(
         lambda: (status := pool.status(PARTITION)) is not None and status.incarnation > incarnation,
         60,

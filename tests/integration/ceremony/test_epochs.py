@@ -106,7 +106,7 @@ def test_records_written_later_are_sealed_under_the_new_epoch(
         user.create_key("after", **EC)
     assert 4 in epochs_of_records(pool)
     use(pool, "before", "after")
-    pool.signal(1, "partition", signal.SIGKILL)
+    pool.send_signal(1, "partition", signal.SIGKILL)
     pool.await_states(["SERVING"] * 3)
     use(pool, "before", "after")
     pool.kill_everything()
@@ -128,7 +128,7 @@ def test_a_partition_that_missed_a_rotation_heals(
     with pool.client() as user:
         user.create_key("before", **EC)
     with pool.paused(2, "node_agent"):  # so that it is not restarted
-        pool.signal(2, "partition", signal.SIGKILL)
+        pool.send_signal(2, "partition", signal.SIGKILL)
         until(lambda: pool.status(2) is None, 10, "the partition is gone")
         with pool.client("administrator") as client:
             until(lambda: _rotated(client, 0), 40, "a rotation by two partitions")
@@ -172,7 +172,7 @@ def test_key_rotation_survives_partition_kills(pool: RunningPool, officers: list
     with pool.client() as user:
         user.create_key("kept", **EC)
     for delay, victim in itertools.product((0.0, 0.02, 0.1, 0.3), (0, 1)):
-        killer = threading.Timer(delay, pool.signal, (victim, "partition", signal.SIGKILL))
+        killer = threading.Timer(delay, pool.send_signal, (victim, "partition", signal.SIGKILL))
         with pool.client("administrator") as client:
             killer.start()
             with contextlib.suppress(MHSMError):  # the error and the outcome are both unspecified

@@ -290,7 +290,7 @@ def test_a_download_can_be_retried_and_replaced_until_its_first_poll(
         user.create_key("early", **EC)
     replaced = accepted(client.at(2), wanted)
     assert replaced.value != original.value
-    pool.signal(2, "partition", signal.SIGKILL)
+    pool.send_signal(2, "partition", signal.SIGKILL)
     refused(client.at(1).follow(original), 400, "CeremonyState")
     assert pool.states()[:2] == ["PROVISIONED"] * 2, "the poll of a replaced download activates nothing"
     refused(client.at(1).call("GET", UPLOAD), 400, "CeremonyState")

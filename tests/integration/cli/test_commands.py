@@ -186,10 +186,10 @@ def test_two_pools_run_side_by_side_and_leave_nothing(
     """Each pool picks free ports; up is idempotent; down leaves no process or port behind."""
     other = make_pool(attended=False)
     process_ids = until(
-        lambda: ids if len(ids := other.all_process_ids()) == 11 else None, 60, "the last of eleven processes"
+        lambda: ids if len(ids := other.processes()) == 12 else None, 60, "the last of twelve processes"
     )
     assert other.up()["already_running"] is True
-    assert other.all_process_ids() == process_ids
+    assert other.processes() == process_ids
     assert stat.S_IMODE((other.directory / "connection.json").stat().st_mode) == 0o600
     ports = {
         int(endpoint.rpartition(":")[2])
@@ -209,7 +209,7 @@ def test_killing_the_supervisor_stops_all_pool_processes(make_pool: Callable[...
     import signal
 
     pool = make_pool(attended=False)
-    process_ids = pool.all_process_ids()
+    process_ids = pool.processes()
     os.kill(pool.connection.supervisor_process_id, signal.SIGKILL)
     until(lambda: not any(is_running(p) for p in process_ids), 20, "all processes gone")
     pool.up()

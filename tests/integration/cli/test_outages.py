@@ -65,8 +65,8 @@ def _outage(pool: RunningPool, kind: str, down: int) -> Iterator[None]:
     # A paused node agent restarts nothing, as if its machine were off.
     with pool.paused(down, "node_agent", "partition", "store_member"):
         if kind == "killed":
-            pool.signal(down, "partition", signal.SIGKILL)
-            pool.signal(down, "store_member", signal.SIGKILL)
+            pool.send_signal(down, "partition", signal.SIGKILL)
+            pool.send_signal(down, "store_member", signal.SIGKILL)
         yield
 
 
@@ -141,7 +141,7 @@ def test_a_pool_is_activated_and_unlocked_without_one_partition(
         _run(pool, outage_table.NEW_POOL, "killed", down)
         _await_others(pool, down, "SERVING")
         for index in {0, 1, 2} - {down}:
-            pool.signal(index, "partition", signal.SIGKILL)
+            pool.send_signal(index, "partition", signal.SIGKILL)
         _await_others(pool, down, "LOCKED")
         _run(pool, outage_table.LOCKED_POOL, "killed", down)
         _await_others(pool, down, "SERVING")

@@ -171,6 +171,6 @@ def test_no_call_fails_when_each_partition_is_lost_in_turn(port, fault):
                 with pool.paused(index, "partition"):
                     call()
             else:
-                assert pool.signal(index, "partition", signal.SIGKILL)
+                assert pool.send_signal(index, "partition", signal.SIGKILL)
                 call()
             pool.await_states(["SERVING"] * 3)

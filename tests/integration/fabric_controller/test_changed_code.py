@@ -77,7 +77,7 @@ def test_a_canary_survives_the_loss_of_its_files_and_is_rolled_back_from_a_quara
 
     firmware = pool.directory / "nodes/1/firmware"
     shutil.rmtree(firmware)
-    pool.signal(1, "partition", signal.SIGKILL)
+    pool.send_signal(1, "partition", signal.SIGKILL)
     until((firmware / "images/1").exists, 60, "the image")
     pool.await_states(SERVING)
     assert versions(pool.directory) == [0, 1, 0]

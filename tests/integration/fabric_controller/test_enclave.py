@@ -178,7 +178,7 @@ def test_a_drained_partition_stays_drained_when_it_is_killed(pool: RunningPool, 
     """G5: a drain is recorded on the chain, so a new incarnation knows it; no other can be drained."""
     fabric.drain_now(1)
     incarnation = pool.status(1).incarnation
-    pool.signal(1, "partition", signal.SIGKILL)
+    pool.send_signal(1, "partition", signal.SIGKILL)
     until(lambda: (s := pool.status(1)) is not None and s.incarnation > incarnation, 30, "the restart")
     pool.await_states(["SERVING", "DRAINED", "SERVING"])
     assert fabric.drain(0) == "FAILED_PRECONDITION"
@@ -333,7 +333,7 @@ def test_g5_a_command_cannot_be_replayed_even_after_a_crash(pool: RunningPool, f
     until(lambda: fabric.state(1) == SERVING, 10, "it serves again")
     assert fabric.send("Drain", 1, **drain) == "ABORTED"
     incarnation = fabric.status(1).incarnation
-    pool.signal(1, "partition", signal.SIGKILL)
+    pool.send_signal(1, "partition", signal.SIGKILL)
     until(lambda: (s := pool.status(1)) is not None and s.incarnation > incarnation, 30, "the restart")
     pool.await_states(["SERVING"] * 3)
     assert fabric.send("Drain", 1, **drain) == "ABORTED"

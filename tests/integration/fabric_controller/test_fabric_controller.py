@@ -161,8 +161,8 @@ def test_g5_a_roll_out_completes_when_another_partition_is_killed(
         while b'"verb":"DRAIN"' not in journal.read_bytes()[written:]:
             assert time.monotonic() < deadline
     # Kill its store member too, so that it stays down for more than a moment.
-    pool.signal(2, "store_member", signal.SIGKILL)
-    pool.signal(2, "partition", signal.SIGKILL)
+    pool.send_signal(2, "store_member", signal.SIGKILL)
+    pool.send_signal(2, "partition", signal.SIGKILL)
     until(lambda: work_state(pool) != "running", 120, "the roll-out ends")
     assert work_state(pool) == "idle"
     pool.await_states(["SERVING"] * 3)

@@ -269,7 +269,7 @@ def test_firmware_below_the_security_version_of_the_pool_never_serves(
     older = {**active, "version": 1, "previous": 1, "confirmed": True}
     (firmware / "active.json").write_text(json.dumps(older))
     incarnation = patched.status(2).incarnation
-    assert patched.signal(2, "partition", signal.SIGKILL)
+    assert patched.send_signal(2, "partition", signal.SIGKILL)
     logged(patched, 2, "below the pool's security version")
     assert patched.states()[2] != "SERVING"
     (firmware / "active.json").write_text(json.dumps(active))
@@ -286,7 +286,7 @@ def test_a_node_on_a_new_disk_upgrades_to_the_pools_firmware(patched: RunningPoo
         (firmware / name).unlink()
     for name in ("images", "metadata"):
         shutil.rmtree(firmware / name)
-    assert patched.signal(1, "partition", signal.SIGKILL)
+    assert patched.send_signal(1, "partition", signal.SIGKILL)
     logged(patched, 1, "the pool runs a newer version")
     patched.await_states(["SERVING"] * 3)
     assert versions(patched.directory) == [current] * 3

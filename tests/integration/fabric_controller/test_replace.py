@@ -74,12 +74,12 @@ def test_a_partition_that_lost_its_disk_is_replaced(pool: RunningPool, fabric: F
     assert replaced.with_stem("store").is_dir()
     assert [entry for entry in history(pool)[entries_before:] if entry.get("verb") == "HEAL"]
     # The new store member votes: writes succeed while another member is paused.
-    pool.signal(0, "store_member", signal.SIGSTOP)
+    pool.send_signal(0, "store_member", signal.SIGSTOP)
     try:
         with pool.client(partition=1) as client:
             writes(client, "afterwards")
     finally:
-        pool.signal(0, "store_member", signal.SIGCONT)
+        pool.send_signal(0, "store_member", signal.SIGCONT)
     pool.await_states(["SERVING"] * 3)
     if full:
         check_the_replacement_behaves_like_any_other(pool, fabric)
@@ -87,7 +87,7 @@ def test_a_partition_that_lost_its_disk_is_replaced(pool: RunningPool, fabric: F
 
 def check_the_replacement_behaves_like_any_other(pool: RunningPool, fabric: Fabric) -> None:
     """It restarts, is drained, and without a state file it is refused again, and replaced again."""
-    pool.signal(DEAD, "node_agent", signal.SIGKILL)
+    pool.send_signal(DEAD, "node_agent", signal.SIGKILL)
     pool.await_states(["SERVING"] * 3)
     fabric.drain_now(DEAD)
     fabric.resume(DEAD)
@@ -157,7 +157,7 @@ def test_a_lost_audit_log_fails_verification_until_declared_lost(pool: RunningPo
 def test_deleted_data_directories_are_recreated(pool: RunningPool, fabric: Fabric) -> None:
     """A partition that lost all but its audit log counts from 1 again; no log is reported forged (G7)."""
     until(lambda: verify(pool)[1]["logs"][DEAD]["records_covered"] > 0, 30, "a checkpoint of the first start")
-    pool.signal(DEAD, "partition", signal.SIGKILL)
+    pool.send_signal(DEAD, "partition", signal.SIGKILL)
     pool.await_states(["SERVING"] * 3)
     before = pool.status(DEAD).incarnation
     node = Path(pool.connection.partitions[DEAD].data_directory)
@@ -167,7 +167,7 @@ def test_deleted_data_directories_are_recreated(pool: RunningPool, fabric: Fabri
         shutil.rmtree(node / "store")
         os.kill(agent, signal.SIGKILL)
         for part in ("partition", "store_member"):
-            pool.signal(DEAD, part, signal.SIGKILL)
+            pool.send_signal(DEAD, part, signal.SIGKILL)
     # Its peers have seen a later incarnation, so they give it no keys, not even to learn what it lacks.
     pool.await_states(["SERVING", "SERVING", "LOCKED"])
     assert pool.status(DEAD).incarnation < before, "its keys have the names of earlier ones"

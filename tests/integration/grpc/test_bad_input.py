@@ -114,7 +114,7 @@ class Watched:
             self._decided = sum(log.read_bytes().count(b'"ChainDecision"') for log in logs)
         return [
             *((changes(s) - self._decided, s.incarnation, s.state) for s in statuses),
-            tuple(self.pool.all_process_ids()),
+            tuple(self.pool.processes()),
         ]
 
     def close(self) -> None:
@@ -1221,14 +1221,14 @@ def test_bad_input_to_ceremonies(make_pool: Callable[..., RunningPool], officers
             client.init_recovery(0)
         client.cancel_ceremony(0, first.attempt_id)
         begun = client.init_recovery(0)
-        process_ids = pool.all_process_ids()
+        process_ids = pool.processes()
         for what, submission in bad_submissions(pool.submission(officers[0], begun), stale).items():
             with pytest.raises(MHSMError) as caught:
                 client.submit_share(0, begun.attempt_id, submission)
             assert type(caught.value) is errors.ShareRefused, (what, caught.value)
             assert not INTERNAL_TEXT.search(caught.value.message), what
             assert client.partition_status(0).accepted_shares == 0, what
-        assert pool.all_process_ids() == process_ids
+        assert pool.processes() == process_ids
         for officer in officers[1:]:
             progress = client.submit_share(0, begun.attempt_id, pool.submission(officer, begun))
         assert progress.complete

@@ -551,7 +551,7 @@ def test_a_retry_returns_the_first_response(pool: RunningPool, each: list[Pool])
     for partition in range(3):
         check(partition)
     incarnation = pool.status(0).incarnation
-    pool.signal(0, "partition", signal.SIGKILL)
+    pool.send_signal(0, "partition", signal.SIGKILL)
     check(1)
     check(2)
     until(lambda: (s := pool.status(0)) is not None and s.incarnation > incarnation, 30, "a new incarnation")

@@ -53,7 +53,7 @@ def test_status_suggests_replacing_a_lost_disk_and_shows_an_unfinished_replaceme
 ) -> None:
     """G5: two others serve, so no officer is needed; a started replacement is shown until it finishes."""
     next_line = f"next: mhsm-fabric replace {LOST} --data-dir {pool.directory}\n"
-    pool.signal(LOST, "partition", signal.SIGKILL)
+    pool.send_signal(LOST, "partition", signal.SIGKILL)
     pool.await_states(["SERVING"] * 3)  # its second start, so an empty disk's first start is older
     node = Path(pool.connection.partitions[LOST].data_directory)
     with pool.paused(LOST, "partition", "store_member"):  # keeps the files from changing
@@ -66,13 +66,13 @@ def test_status_suggests_replacing_a_lost_disk_and_shows_an_unfinished_replaceme
     assert "quorum" not in output
 
     # Its agent does not start the new one yet: the replacement is half done.
-    pool.signal(LOST, "node_agent", signal.SIGSTOP)
+    pool.send_signal(LOST, "node_agent", signal.SIGSTOP)
     try:
         replace_now(pool, LOST, "--yes", "--no-wait")
         until(lambda: row_of(pool, LOST)["half_replaced"], 30, "the others know of the admission")
         await_output(pool, f"partition {LOST}: its replacement was started and has not finished\n", next_line)
     finally:
-        pool.signal(LOST, "node_agent", signal.SIGCONT)
+        pool.send_signal(LOST, "node_agent", signal.SIGCONT)
     pool.await_states(["SERVING"] * 3, seconds=120)
     assert not row_of(pool, LOST)["half_replaced"]
 
@@ -98,9 +98,9 @@ def test_a_store_member_that_lost_its_disk_does_not_vote(pool: RunningPool) -> N
                     shutil.rmtree(Path(pool.connection.partitions[LOST].data_directory) / "store")
                     mhsm("kill", str(LOST), "--what", "store", "--data-dir", str(pool.directory))
                 until(lambda: row_of(pool, LOST)["store_disk_lost"], 30, "the agent says it")
-                pool.signal(lagging, "store_member", signal.SIGCONT)
+                pool.send_signal(lagging, "store_member", signal.SIGCONT)
                 # These two would form a majority. The next agent also refuses to start the member.
-                pool.signal(LOST, "node_agent", signal.SIGKILL)
+                pool.send_signal(LOST, "node_agent", signal.SIGKILL)
                 until(lambda: times_kept_out(pool) >= 2, 30, "a new agent says it")
                 assert row_of(pool, LOST)["process_ids"]["store_member"] is None
         for name in names:
@@ -208,13 +208,13 @@ def test_a_partition_whose_port_is_in_use_reports_it_in_one_line(pool: RunningPo
     pool.await_states(["SERVING"] * 3)
     entry = pool.connection.partitions[LOST]
     host, _, port = entry.peer_endpoint.rpartition(":")
-    pool.signal(LOST, "node_agent", signal.SIGSTOP)
-    pool.signal(LOST, "partition", signal.SIGKILL)
+    pool.send_signal(LOST, "node_agent", signal.SIGSTOP)
+    pool.send_signal(LOST, "partition", signal.SIGKILL)
     with socket.socket() as blocker:
         blocker.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         until(lambda: bound(blocker, host, int(port)), 30, "the port is free")
         blocker.listen()
-        pool.signal(LOST, "node_agent", signal.SIGCONT)
+        pool.send_signal(LOST, "node_agent", signal.SIGCONT)
         until(lambda: row_of(pool, LOST)["failures"]["partition"] >= 3, 60, "it does not stay up")
         line = f"partition {LOST}: its process does not stay up: ended "
         await_output(pool, line, f"nodes/{LOST}/logs/partition.log")

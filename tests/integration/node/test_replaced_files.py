@@ -92,7 +92,7 @@ def restarted(pool: RunningPool, officers: list[TestOfficer]) -> bool:
 
 def heals(pool: RunningPool, index: int) -> None:
     """Kill a partition and wait until it serves again."""
-    killed = pool.signal(index, "partition", signal.SIGKILL)
+    killed = pool.send_signal(index, "partition", signal.SIGKILL)
     until(lambda: pool.process_id(index, "partition") not in {None, killed}, 60, "a new partition")
     pool.await_states(["SERVING"] * 3)
 

@@ -212,11 +212,11 @@ def _sleeping_pool_with_history(
 def _tamper_while_partitions_sleep(pool: RunningPool, tamper: Callable[[StoreAccess], None]) -> None:
     """Change the store while the partitions are paused, then restart them."""
     for index in range(3):
-        pool.signal(index, "partition", signal.SIGSTOP)
+        pool.send_signal(index, "partition", signal.SIGSTOP)
     with StoreAccess(pool.connection) as store:
         tamper(store)
     for index in range(3):
-        pool.signal(index, "partition", signal.SIGKILL)
+        pool.send_signal(index, "partition", signal.SIGKILL)
 
 
 def _await_quarantine(pool: RunningPool, word: str) -> None:

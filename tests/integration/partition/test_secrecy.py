@@ -173,7 +173,7 @@ def used(
         unlock_with_blob(pool, officers)
     imported = import_and_use(pool)
     killed = pool.status(1).incarnation
-    pool.signal(1, "partition", signal.SIGKILL)
+    pool.send_signal(1, "partition", signal.SIGKILL)
     until(lambda: (s := pool.status(1)) is not None and s.incarnation > killed, 30, "a new incarnation")
     pool.await_states(["SERVING"] * 3)
     use(pool)

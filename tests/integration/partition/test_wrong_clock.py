@@ -43,7 +43,7 @@ def test_a_fast_clock_across_a_restart(make_pool, officers, tmp_path):
         client.partition_status(2)
 
     before = pool.status(2).incarnation
-    pool.signal(2, "partition", signal.SIGKILL)
+    pool.send_signal(2, "partition", signal.SIGKILL)
     until(lambda: (now := pool.status(2)) and now.incarnation > before and now.key_count, 60, "the restart")
     clock.move(0, 2)
     pool.await_states(["SERVING"] * 3)

@@ -175,7 +175,7 @@ def test_only_administrators_may_call_the_administration_service(pool, client):
 
 def test_bad_frames_get_an_error_or_a_closed_connection_and_change_nothing(pool, hsm, seed, full):
     before, chance = run(pool, "status").stdout, random.Random(seed)
-    process_ids = pool.all_process_ids()
+    process_ids = pool.processes()
     echo, echoed = frame(b"\x00\xff01B20002hi\x19end"), frame(b"\x00\xff01B300hi\x19end")
     assert send_and_close(pool, echo * 3) == echoed * 3
     oversized = frame(b"0000B27FFF" + bytes(limits.MESSAGE_BYTES_MAX))
@@ -193,7 +193,7 @@ def test_bad_frames_get_an_error_or_a_closed_connection_and_change_nothing(pool,
                 request[:at] + chance.randbytes(chance.randrange(3)) + request[at + chance.choice((1, 999)) :]
             )
         assert [response[:1] for response in pipelined(pool, batch)] == [request[:1] for request in batch]
-    assert (run(pool, "status").stdout, pool.all_process_ids()) == (before, process_ids)
+    assert (run(pool, "status").stdout, pool.processes()) == (before, process_ids)
     assert not any(
         "internal error" in log.read_text() for log in pool.directory.glob("nodes/*/logs/partition*")
     )
@@ -350,7 +350,7 @@ def test_the_audit_log_names_commands_but_no_file_or_other_process_holds_a_secre
     assert b"Load test LMK 00 from 2 components" in audit
     if full:
         partitions = {pool.process_id(index, "partition") for index in range(3)}
-        for process_id in set(pool.all_process_ids()) - partitions:
+        for process_id in set(pool.processes()) - partitions:
             assert not scan_process(scanner, process_id)[0]
             assert not any(form in chunk for chunk in read_memory(process_id) for form in digits[::2])
 

@@ -343,10 +343,10 @@ def restart_partitions(pool: RunningPool, while_down: Callable[[], None] = lambd
     """Stop the partitions, do something, and kill them; their agents start them again."""
     before = [incarnation(pool, index) for index in range(3)]
     for index in range(3):
-        pool.signal(index, "partition", signal.SIGSTOP)
+        pool.send_signal(index, "partition", signal.SIGSTOP)
     while_down()
     for index in range(3):
-        pool.signal(index, "partition", signal.SIGKILL)
+        pool.send_signal(index, "partition", signal.SIGKILL)
     for index in range(3):
         until(lambda i=index: incarnation(pool, i) > before[i], 40, f"partition {index}'s restart")  # type: ignore[misc]
 

@@ -397,7 +397,7 @@ def test_due_certificates_are_renewed_exactly_once_despite_a_kill(
     other = call.at(1)
     clock.move(340 * DAY_MS)
     until(lambda: any(len(versions(other, name)) == 2 for name in names), 60, "one is renewed")
-    pool.signal(0, "partition", signal.SIGKILL)
+    pool.send_signal(0, "partition", signal.SIGKILL)
     until(lambda: all(len(versions(other, name)) >= 2 for name in names), 120, "all are renewed")
     pool.await_states(["SERVING"] * 3)
     body_of(other("POST", "/certificates/after/create", {"policy": SELF | SMALL}))

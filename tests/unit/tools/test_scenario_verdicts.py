@@ -16,7 +16,7 @@ from hsm_pool.client.pool import Pool
 from hsm_pool.tools.demo import __main__ as demo
 from hsm_pool.tools.demo import files, maintenance
 from hsm_pool.tools.demo.workload import KeyState, Ledger, Workload
-from hsm_pool.tools.harness import attended_pool
+from hsm_pool.tools.harness import attended_pool, local_pool, operator_command
 from hsm_pool.tools.rehearsal import __main__ as rehearsal
 from hsm_pool.tools.rehearsal import keys
 from tests.support.in_process.pool import InProcessPool
@@ -34,7 +34,7 @@ def client(api_pool: InProcessPool) -> Iterator[Pool]:
 
 @pytest.fixture
 def scenario(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> demo.Demo:
-    monkeypatch.setattr(attended_pool, "_WAIT_SECONDS", 0.0)
+    monkeypatch.setattr(local_pool, "RECOVERY_SECONDS", 0.0)
     return demo.Demo(tmp_path, seed=1, seconds=0, quiet=True)
 
 
@@ -70,7 +70,7 @@ def test_the_demo_fails_if_it_has_no_process_to_kill(
     scenario: demo.Demo, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     connection = SimpleNamespace(partitions=[SimpleNamespace(process_ids={"partition": None})])
-    monkeypatch.setattr(attended_pool, "load_connection", lambda _: connection)
+    monkeypatch.setattr(local_pool, "load_connection", lambda _: connection)
     with pytest.raises(RuntimeError, match="it is not running"):
         scenario._pool.kill(0, "partition")
 
@@ -79,7 +79,7 @@ def test_the_demo_fails_if_a_locked_pool_serves(
     client: Pool, scenario: demo.Demo, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client.create_key("signing-ec", key_type="EC", curve="P-256")
-    monkeypatch.setattr(scenario._pool, "data", Path(client.connection.data_directory))
+    monkeypatch.setattr(scenario._pool, "directory", Path(client.connection.data_directory))
     monkeypatch.setattr(scenario._pool, "lock", quiet)
     with pytest.raises(RuntimeError, match="served a request although it was locked"):
         scenario._lock_and_unlock(attended_pool.Domain(tmp_path / "unused", []))
@@ -98,7 +98,7 @@ def test_the_demo_fails_if_the_partitions_contradict_the_controller(monkeypatch)
 
 def test_the_demo_fails_if_a_process_is_left(scenario: demo.Demo, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scenario, "_run_scenario", dict)
-    monkeypatch.setattr(scenario._pool, "_process_ids", lambda: [os.getpid()])
+    monkeypatch.setattr(scenario._pool, "processes", lambda: [os.getpid()])
     with pytest.raises(RuntimeError, match="still running"):
         scenario.run()
 
@@ -163,7 +163,7 @@ def test_a_run_that_ends_early_exits_with_1(
         raise RuntimeError("the pool did not start")
 
     monkeypatch.setattr(demo, "mhsm", fail)
-    monkeypatch.setattr(attended_pool, "mhsm", fail)
+    monkeypatch.setattr(operator_command, "mhsm", fail)
     monkeypatch.setattr("sys.argv", ["scenario", "--json"])
     assert module.main() == 1
     assert json.loads(capsys.readouterr().out).items() >= expected.items()

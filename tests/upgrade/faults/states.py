@@ -84,7 +84,7 @@ class Site:
     def signal(self, index: int, part: str, number: signal.Signals) -> None:
         machine = self.machines[index]
         (entry,) = (entry for entry in machine.connection.partitions if entry.index == index)
-        assert machine.signal(machine.connection.partitions.index(entry), part, number)
+        assert machine.send_signal(machine.connection.partitions.index(entry), part, number)
 
     def pause(self, *indexes: int, part: str = "partition") -> None:
         for index in indexes:

@@ -10,7 +10,8 @@ from itertools import chain
 from typing import Final
 
 from hsm_pool.tools.chaos.checkers.signatures import is_signature
-from hsm_pool.tools.chaos.under_test import PARTITIONS, PoolUnderTest
+from hsm_pool.tools.chaos.under_test import PoolUnderTest
+from hsm_pool.tools.harness.local_pool import PARTITIONS
 from mhsm.keys.v1 import keys_pb2
 
 __all__ = ["Expected", "as_expected", "differences"]

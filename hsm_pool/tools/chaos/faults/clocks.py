@@ -8,7 +8,8 @@ from typing import Final
 from hsm_pool.tools.chaos.faults.effects import clock_is_shifted
 from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault
 from hsm_pool.tools.chaos.moved_clock import clock_of
-from hsm_pool.tools.chaos.under_test import PARTITIONS, PoolUnderTest
+from hsm_pool.tools.chaos.under_test import PoolUnderTest
+from hsm_pool.tools.harness.local_pool import PARTITIONS
 
 _JUMPS_MS: Final = (-3_600_000, -10_000, -800, 800, 10_000, 3_600_000)
 

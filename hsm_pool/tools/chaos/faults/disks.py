@@ -19,8 +19,8 @@ from hsm_pool.partition.core.cluster.membership import ADMISSION_MS, ADMISSIONS_
 from hsm_pool.tools.chaos.faults.effects import cannot_write, have_exited
 from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault, not_injected
 from hsm_pool.tools.chaos.own_disk import own_disk_of
-from hsm_pool.tools.chaos.under_test import PARTITIONS, PoolUnderTest
-from hsm_pool.tools.harness.operator_command import start_existing
+from hsm_pool.tools.chaos.under_test import PoolUnderTest
+from hsm_pool.tools.harness.local_pool import PARTITIONS
 
 _ADMISSION_SECONDS: Final = ADMISSION_MS / 1000
 _FIRST_PAGES_BYTES: Final = 2 * 4096
@@ -224,7 +224,7 @@ def _power_cut(pool: PoolUnderTest, _: random.Random) -> ActiveFault:
 
     def end() -> None:
         disk.mount_again()
-        start_existing(pool.directory)
+        pool.start_existing()
 
     return ActiveFault("the whole machine", end, was_observed=lambda: have_exited(processes))
 

@@ -8,7 +8,8 @@ from typing import Final
 from hsm_pool.client.waiting import wait_until
 from hsm_pool.tools.chaos.faults.effects import STATUS_POLL_SECONDS
 from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault
-from hsm_pool.tools.chaos.under_test import PARTITIONS, PoolUnderTest, serves
+from hsm_pool.tools.chaos.under_test import PoolUnderTest
+from hsm_pool.tools.harness.local_pool import PARTITIONS, serves
 
 _START_SECONDS: Final = 10.0
 
@@ -19,7 +20,7 @@ def _drain(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     index = rng.choice(affected or PARTITIONS)
     # A partition that is restarting accepts the command once it has loaded the store.
     wait_until(
-        lambda: any(each and each.applied_sequence for each in pool.statuses([index])),
+        lambda: (status := pool.status(index)) and status.applied_sequence,
         _START_SECONDS,
         STATUS_POLL_SECONDS,
     )

@@ -10,7 +10,8 @@ from hsm_pool.client import audit_calls, real_clock
 from hsm_pool.client.waiting import attempts
 from hsm_pool.errors import AuditUnavailable, MHSMError
 from hsm_pool.node.process_control.processes import is_running, state_of
-from hsm_pool.tools.chaos.under_test import PoolUnderTest, status_of
+from hsm_pool.tools.chaos.under_test import PoolUnderTest
+from hsm_pool.tools.harness.local_pool import status_of
 from mhsm.audit.v1 import audit_pb2
 
 STATUS_POLL_SECONDS: Final = 0.25

@@ -8,7 +8,8 @@ from typing import Final
 from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault
 from hsm_pool.tools.chaos.hosts import BRIDGE
 from hsm_pool.tools.chaos.on_hosts import PoolOnHosts
-from hsm_pool.tools.chaos.under_test import PARTITIONS, PoolUnderTest
+from hsm_pool.tools.chaos.under_test import PoolUnderTest
+from hsm_pool.tools.harness.local_pool import PARTITIONS
 
 _ENDS: Final = {**{index: f"host {index}" for index in PARTITIONS}, BRIDGE: "the clients"}
 _LATE_SECONDS: Final = (0.05, 0.5)

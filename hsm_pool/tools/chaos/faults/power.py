@@ -6,6 +6,7 @@ import random
 import time
 from collections.abc import Iterable
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from hsm_pool.client.waiting import wait_until
@@ -14,7 +15,8 @@ from hsm_pool.tools.chaos.faults.effects import STATUS_POLL_SECONDS, have_exited
 from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault, not_injected
 from hsm_pool.tools.chaos.faults.links import needs_hosts
 from hsm_pool.tools.chaos.on_hosts import SOURCES, PoolOnHosts
-from hsm_pool.tools.chaos.under_test import PARTITIONS, PoolUnderTest, serves
+from hsm_pool.tools.chaos.under_test import PoolUnderTest
+from hsm_pool.tools.harness.local_pool import PARTITIONS, serves
 
 _START_SECONDS: Final = 15.0
 _LAST_HOST_SECONDS: Final = 12.0
@@ -50,13 +52,14 @@ def _outage(pool: PoolOnHosts, order: list[int]) -> ActiveFault:
     processes = _cut_power(pool, PARTITIONS)
 
     def end() -> None:
-        pool.boot(first)
-        wait_until(lambda: any(pool.statuses([first])), _START_SECONDS, STATUS_POLL_SECONDS)
-        pool.boot(second)
-        wait_until(lambda: any(pool.statuses([second])), _START_SECONDS, STATUS_POLL_SECONDS)
+        for host in (first, second):
+            pool.boot(host)
+            wait_until(partial(pool.status, host), _START_SECONDS, STATUS_POLL_SECONDS)
         # Two hosts are a quorum. Let the clients see what they serve without the third.
         wait_until(
-            lambda: any(map(serves, pool.statuses([first, second]))), _LAST_HOST_SECONDS, STATUS_POLL_SECONDS
+            lambda: any(serves(pool.status(host)) for host in (first, second)),
+            _LAST_HOST_SECONDS,
+            STATUS_POLL_SECONDS,
         )
         time.sleep(_SERVE_SECONDS)
         pool.boot(last)

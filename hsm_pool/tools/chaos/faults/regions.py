@@ -13,7 +13,8 @@ from hsm_pool.node.process_control.process_facts import process_files
 from hsm_pool.tools.chaos.faults.effects import have_exited
 from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault, not_injected
 from hsm_pool.tools.chaos.faults.signals import pause
-from hsm_pool.tools.chaos.under_test import PARTITIONS, PARTS, PoolUnderTest
+from hsm_pool.tools.chaos.under_test import PoolUnderTest
+from hsm_pool.tools.harness.local_pool import PARTITIONS, PARTS
 
 _LAGS: Final = ("1s", "2s", "6m")
 

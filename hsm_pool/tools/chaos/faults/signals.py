@@ -12,9 +12,9 @@ from typing import Final
 from hsm_pool.client.region_pair import region_directories
 from hsm_pool.tools.chaos.faults.effects import have_exited, signal_took_effect
 from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault, not_injected
-from hsm_pool.tools.chaos.under_test import PARTITIONS, PARTS, PoolUnderTest
+from hsm_pool.tools.chaos.under_test import PoolUnderTest
 from hsm_pool.tools.development import development_officers
-from hsm_pool.tools.harness.operator_command import start_existing
+from hsm_pool.tools.harness.local_pool import PARTITIONS, PARTS
 
 Victims = Sequence[tuple[int, str]]
 """Pairs of a partition index and the name of a process on its node."""
@@ -111,9 +111,7 @@ def _service(name: str, number: signal.Signals, pool: PoolUnderTest, _: random.R
 def _kill_pool(pool: PoolUnderTest, _: random.Random) -> ActiveFault:
     processes = pool.processes()
     pool.kill_supervisor()
-    return ActiveFault(
-        "every process", partial(start_existing, pool.directory), was_observed=partial(have_exited, processes)
-    )
+    return ActiveFault("every process", pool.start_existing, was_observed=partial(have_exited, processes))
 
 
 def _kill_all_partitions(pool: PoolUnderTest, _: random.Random) -> ActiveFault:

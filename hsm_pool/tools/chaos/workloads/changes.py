@@ -13,8 +13,8 @@ from hsm_pool.client import calls
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import KeyNotUsable, KeySoftDeleted
 from hsm_pool.tools.chaos.checkers.changes import ChangeLog
-from hsm_pool.tools.chaos.under_test import PARTITIONS
 from hsm_pool.tools.chaos.workloads.workload import Workload, WorkloadContext
+from hsm_pool.tools.harness.local_pool import PARTITIONS
 
 Change = Callable[[str], object]
 """Performs a change, given a request ID."""

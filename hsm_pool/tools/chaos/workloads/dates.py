@@ -12,8 +12,8 @@ from hsm_pool.client import calls
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import KeyNotUsable
 from hsm_pool.tools.chaos.checkers.validity import Validity
-from hsm_pool.tools.chaos.under_test import PARTITIONS
 from hsm_pool.tools.chaos.workloads.workload import Workload, WorkloadContext
+from hsm_pool.tools.harness.local_pool import PARTITIONS
 
 _DISTANCES_SECONDS: Final = (-6, 2, 9, 1800)
 """For each worker, how far in the future it puts one of its key's dates."""

@@ -21,8 +21,8 @@ from hsm_pool.tools.chaos.checkers.history import History
 from hsm_pool.tools.chaos.checkers.linearizability import Operation, Report, Verdict, check
 from hsm_pool.tools.chaos.checkers.models import SPECIFICATIONS
 from hsm_pool.tools.chaos.observations import Kind
-from hsm_pool.tools.chaos.under_test import PARTITIONS
 from hsm_pool.tools.chaos.workloads.workload import Workload, WorkloadContext, is_rejection
+from hsm_pool.tools.harness.local_pool import PARTITIONS
 
 Response = tuple[Hashable, ...]
 

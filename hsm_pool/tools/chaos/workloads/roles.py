@@ -11,9 +11,8 @@ from hsm_pool.client.pool import Pool
 from hsm_pool.errors import AccessError
 from hsm_pool.partition.core.access.roles import CRYPTO_USER
 from hsm_pool.tools.chaos.checkers.changes import ChangeLog
-from hsm_pool.tools.chaos.under_test import PARTITIONS
 from hsm_pool.tools.chaos.workloads.workload import Workload, WorkloadContext
-from hsm_pool.tools.harness.operator_command import mhsm
+from hsm_pool.tools.harness.local_pool import PARTITIONS
 
 _CALL_SECONDS: Final = 4.0
 _DIGEST: Final = hashlib.sha256(b"roles").digest()
@@ -41,7 +40,7 @@ class Roles(Workload):
     def prepare(self) -> None:
         """Create the test key, and a client identity that has no role assignments yet."""
         pool = self.context.pool
-        mhsm("client", "create", self._client, "--data-dir", str(pool.directory))
+        pool.mhsm("client", "create", self._client)
         with pool.client() as client:
             client.create_key(self._key, key_type="EC", curve="P-256")
         self._administrator = self.connect("administrator")

@@ -13,9 +13,9 @@ from typing import Final
 
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import KeyChanged, MHSMError
-from hsm_pool.tools.chaos.under_test import PARTITIONS
 from hsm_pool.tools.chaos.workloads.recorded import RecordedWorkload
 from hsm_pool.tools.chaos.workloads.workload import WorkloadContext, is_rejection
+from hsm_pool.tools.harness.local_pool import PARTITIONS
 
 Verify = Callable[[Pool], list[str]]
 """Reads an object through a client, and describes how it differs from what was acknowledged."""

@@ -17,8 +17,8 @@ from hsm_pool.client.pool import Pool
 from hsm_pool.errors import DeletedKeyNotFound, KeyNotFound, KeySoftDeleted, MHSMError
 from hsm_pool.tools.chaos.checkers.acknowledged import Expected, as_expected, differences
 from hsm_pool.tools.chaos.checkers.audit import Refused
-from hsm_pool.tools.chaos.under_test import PARTITIONS
 from hsm_pool.tools.chaos.workloads.workload import Workload, WorkloadContext, is_rejection
+from hsm_pool.tools.harness.local_pool import PARTITIONS
 from mhsm.keys.v1 import keys_pb2
 
 Verb = Literal["create", "update", "delete", "recover", "purge"]

@@ -31,7 +31,7 @@ def get_key(target, name="absent", partition=0):
 @pytest.fixture
 def run_once(target, monkeypatch):
     """Run a chaos test in which the program runs once, and a function sends its requests."""
-    monkeypatch.setattr(invariants, "mhsm", lambda *_: {})
+    monkeypatch.setattr("hsm_pool.tools.harness.operator_command.mhsm", lambda *_: {})
     step = Program.step
 
     def start(send):

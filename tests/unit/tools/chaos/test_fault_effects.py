@@ -19,7 +19,8 @@ from hsm_pool.tools.chaos.faults import FAULTS, effects
 from hsm_pool.tools.chaos.injector import FaultInjector
 from hsm_pool.tools.chaos.result import FaultRecord
 from hsm_pool.tools.chaos.run import _Run
-from hsm_pool.tools.chaos.under_test import PARTS, PoolUnderTest
+from hsm_pool.tools.chaos.under_test import PoolUnderTest
+from hsm_pool.tools.harness.local_pool import PARTS, LocalPool
 from tests.support.running_pool import until
 
 SIGNALS = ["kill-partition", "kill-all-partitions", "pause-node", "kill-controller", "pause-issuer"]
@@ -55,8 +56,8 @@ def pool(child, tmp_path, monkeypatch):
         child.send_signal(number)
         return True
 
-    monkeypatch.setattr(PoolUnderTest, "connection", connection)
-    monkeypatch.setattr(PoolUnderTest, "signal_process", send)
+    monkeypatch.setattr(LocalPool, "connection", connection)
+    monkeypatch.setattr(LocalPool, "signal_process", send)
     return PoolUnderTest(tmp_path)
 
 
@@ -77,7 +78,7 @@ def test_a_process_that_exited_or_stopped_counts(pool, child, name):
 @pytest.mark.parametrize("is_sent", [False, True])
 def test_a_signal_without_effect_does_not_count(pool, monkeypatch, name, is_sent):
     monkeypatch.setattr(effects, "_SIGNAL_SECONDS", 0)
-    monkeypatch.setattr(PoolUnderTest, "signal_process", lambda *_: is_sent)
+    monkeypatch.setattr(LocalPool, "signal_process", lambda *_: is_sent)
     assert not inject(pool, name).had_victims
 
 

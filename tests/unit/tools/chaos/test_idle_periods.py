@@ -210,7 +210,7 @@ def test_sleep_is_unknown_on_simulated_hosts(monkeypatch: pytest.MonkeyPatch, tm
     connection = SimpleNamespace(partitions=[SimpleNamespace(is_here=True, metrics_endpoint="loopback")] * 3)
     monkeypatch.setattr(under_test.PoolUnderTest, "connection", connection)
     monkeypatch.setattr(PoolOnHosts, "connection", connection)
-    monkeypatch.setattr(under_test, "_metrics", refuse)
+    monkeypatch.setattr("hsm_pool.tools.harness.local_pool._metrics", refuse)
     assert under_test.PoolUnderTest(tmp_path).is_asleep() is False
     assert PoolOnHosts(MachineSet(tmp_path)).is_asleep() is None
 

@@ -24,10 +24,11 @@ from hsm_pool.tools.chaos.plan import PlanRefused
 from hsm_pool.tools.chaos.report import page
 from hsm_pool.tools.chaos.result import _CHECKED_BY, FaultRecord, IdleRecord
 from hsm_pool.tools.chaos.run import _Run
-from hsm_pool.tools.chaos.under_test import PoolUnderTest, RecoveryTimeout
+from hsm_pool.tools.chaos.under_test import PoolUnderTest
 from hsm_pool.tools.chaos.watch import Watch
 from hsm_pool.tools.chaos.workloads import WORKLOADS, ceremonies, events, rest
 from hsm_pool.tools.chaos.workloads.workload import WorkloadContext
+from hsm_pool.tools.harness.local_pool import RecoveryTimeout
 from mhsm.pool.v1 import pool_pb2
 from mhsm.secrets.v1 import secrets_pb2
 
@@ -152,7 +153,7 @@ def test_an_operation_that_fails_after_the_faults_is_reported(target, monkeypatc
 
 def test_differing_heads_a_bad_audit_log_and_a_rollback_are_broken_invariants(target, monkeypatch):
     monkeypatch.setattr(invariants, "_CONVERGENCE_SECONDS", 0)
-    monkeypatch.setattr(invariants, "mhsm", raising(RuntimeError("the log does not verify")))
+    monkeypatch.setattr(PoolUnderTest, "mhsm", raising(RuntimeError("the log does not verify")))
     statuses = [pool_pb2.GetPartitionStatusResponse(applied_sequence=number) for number in (3, 2, 2)]
     monkeypatch.setattr(target, "statuses", returning(statuses))
     writes = workload_on(target, "writes")
@@ -246,7 +247,7 @@ def test_sleep_that_cannot_be_observed_is_not_checked():
 
 @pytest.mark.slow
 def test_a_program_that_fails_at_once_has_run_once(target, monkeypatch):
-    monkeypatch.setattr(invariants, "mhsm", returning({}))
+    monkeypatch.setattr(PoolUnderTest, "mhsm", returning({}))
     messages = []
     plan = Plan(("program",), (), program='echo "$AZURE_TENANT_ID"; exit 3')
     result = run(plan, target.directory, say=messages.append)
