@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import signal
 import subprocess
 from collections.abc import Callable
@@ -86,7 +85,7 @@ class Chaos:
 
     def _kill_controller(self) -> None:
         killed = self._pool.connection.fabric_controller["process_id"]
-        os.kill(killed, signal.SIGKILL)
+        assert self._pool.signal_process(killed, signal.SIGKILL)
 
         def back() -> bool:
             now = self._pool.connection.fabric_controller["process_id"]

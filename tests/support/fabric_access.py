@@ -5,17 +5,16 @@ from __future__ import annotations
 import json
 import re
 import subprocess
-import sys
 import threading
 import time
 from collections.abc import Callable, Iterable
-from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import grpc
 
 from fabric_controller.console import EXIT_UNREACHABLE
+from hsm_pool.tools.harness.local_pool import tls_credentials
 from mhsm.enclave.v1 import enclave_pb2, enclave_pb2_grpc
 from tests.support.running_pool import RunningPool, until
 
@@ -34,12 +33,7 @@ class Fabric:
     """Stubs of all partitions; closed by :meth:`close`."""
 
     def __init__(self, pool: RunningPool) -> None:
-        files = pool.connection.fabric_controller
-        credentials = grpc.ssl_channel_credentials(
-            Path(files["ca_file"]).read_bytes(),
-            Path(files["key_file"]).read_bytes(),
-            Path(files["certificate_file"]).read_bytes(),
-        )
+        credentials = tls_credentials(pool.connection.fabric_controller)
         self.channels = [
             grpc.secure_channel(entry.enclave_endpoint, credentials, options=_OPTIONS)
             for entry in pool.connection.partitions
@@ -130,16 +124,10 @@ def assert_no_details(error: grpc.RpcError) -> None:
     assert not [key for key, _ in error.trailing_metadata() or () if not key.startswith("grpc")]
 
 
-def mhsm_fabric(pool: RunningPool, *arguments: str, seconds: float = 200) -> subprocess.CompletedProcess[str]:
+def mhsm_fabric(pool: RunningPool, *arguments: str) -> subprocess.CompletedProcess[str]:
     """Run mhsm-fabric; retry once if a partition's status timed out, as no command was sent then."""
     for _ in range(2):
-        completed = subprocess.run(
-            [sys.executable, "-m", "fabric_controller", *arguments, "--data-dir", str(pool.directory)],
-            capture_output=True,
-            text=True,
-            timeout=seconds,
-            check=False,
-        )
+        completed = pool.fabric(*arguments)
         silent = re.search(r"partition \d does not respond|no partition responds", completed.stderr)
         if completed.returncode != EXIT_UNREACHABLE or not silent:
             break

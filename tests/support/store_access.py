@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from types import TracebackType
 from typing import Self
 
 import grpc
 
 from hsm_pool.client.connection import Connection
-from hsm_pool.tools.harness.local_pool import store_credentials
+from hsm_pool.tools.harness.local_pool import tls_credentials
 from mhsm.etcd.v3 import rpc_pb2, rpc_pb2_grpc
 
 
@@ -24,7 +23,7 @@ class StoreAccess:
         self._prefix = connection.store["prefix"].encode()
         self._channel = grpc.secure_channel(
             connection.partitions[index].store_endpoint,
-            store_credentials(connection),
+            tls_credentials(connection.store),
             options=[("grpc.max_receive_message_length", 256 * 1024 * 1024)],
         )
         self._kv = rpc_pb2_grpc.KVStub(self._channel)
@@ -35,9 +34,7 @@ class StoreAccess:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self._channel.close()
 
     def dump(self) -> dict[str, bytes]:

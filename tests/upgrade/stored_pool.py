@@ -41,10 +41,10 @@ def kept(old: Any, new: Any) -> bool:
     return bool(old == new)
 
 
-def share(attempt: str, officer: int) -> str:
-    """Return the command with which an officer submits their share of the old security-domain file."""
+def share(attempt: str, officer: int, domain: str = "security-domain.json") -> str:
+    """Return the command with which an officer submits their share."""
     return (
-        f"mhsm security-domain submit-share --attempt {attempt} --security-domain security-domain.json "
+        f"mhsm security-domain submit-share --attempt {attempt} --security-domain {domain} "
         f"--officer-key officers/officer-{officer}.key"
     )
 

@@ -8,7 +8,7 @@ import itertools
 import re
 import signal
 import subprocess
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
@@ -37,7 +37,6 @@ PARTS: Final = ("partition", "store_member", "node_agent")
 """The names of a node's processes in connection.json."""
 
 _STATUS_SECONDS: Final = 1.0
-_FABRIC_SECONDS: Final = 180.0
 _POLL_SECONDS: Final = 0.01
 """The resolution of the durations that the demo and the benchmarks report."""
 RECOVERY_SECONDS: Final = 120.0
@@ -52,6 +51,8 @@ class RecoveryTimeout(TimeoutError):
 
 class LocalPool:
     """The pool in a data directory. Nothing is cached: each method reads the pool's current state."""
+
+    fabric_timeout_seconds = 180.0
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -111,7 +112,7 @@ class LocalPool:
             [*command, "--data-dir", str(self.directory)],
             capture_output=True,
             text=True,
-            timeout=_FABRIC_SECONDS,
+            timeout=self.fabric_timeout_seconds,
             check=False,
         )
 
@@ -140,7 +141,7 @@ class LocalPool:
 
     def _store_statuses(self) -> Iterator[rpc_pb2.StatusResponse | None]:
         connection = self.connection
-        credentials = store_credentials(connection)
+        credentials = tls_credentials(connection.store)
         # With default options, gRPC's reconnect backoff for a failed member grows to minutes.
         options = (*channels.OPTIONS, DIRECT)
         for entry in connection.partitions:
@@ -226,10 +227,10 @@ def _state(status: pool_pb2.GetPartitionStatusResponse | None) -> str:
     return enclave_pb2.PartitionState.Name(status.state).removeprefix("PARTITION_STATE_") if status else ""
 
 
-def store_credentials(connection: Connection) -> grpc.ChannelCredentials:
-    """Return the gRPC TLS credentials that a partition uses to connect to etcd."""
-    files = (Path(connection.store[f"{name}_file"]).read_bytes() for name in ("ca", "key", "certificate"))
-    return grpc.ssl_channel_credentials(*files)
+def tls_credentials(files: Mapping[str, str]) -> grpc.ChannelCredentials:
+    """Load the identity that a section of connection.json names, such as ``store``."""
+    contents = (Path(files[f"{name}_file"]).read_bytes() for name in ("ca", "key", "certificate"))
+    return grpc.ssl_channel_credentials(*contents)
 
 
 def status_of(client: Pool, index: int) -> pool_pb2.GetPartitionStatusResponse | None:

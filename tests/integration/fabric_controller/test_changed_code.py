@@ -35,7 +35,7 @@ def test_an_edited_installation_never_serves_untested(make_pool, tmp_path, monke
     def patch(text):
         file.write_text(text)
         version = release(pool.directory, "--sources", str(checkout))
-        return mhsm_fabric(pool, "patch", str(version), "--partition", "0", seconds=300)
+        return mhsm_fabric(pool, "patch", str(version), "--partition", "0")
 
     def restart(text):
         file.write_text(text)

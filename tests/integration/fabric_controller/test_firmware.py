@@ -84,11 +84,6 @@ def pool(
     pool.down()
 
 
-def fabric(pool: RunningPool, *arguments: str) -> subprocess.CompletedProcess[str]:
-    """Run mhsm-fabric as its operator would; a patch takes long."""
-    return mhsm_fabric(pool, *arguments, seconds=300)
-
-
 class Load:
     """Clients that sign and write while something happens."""
 
@@ -136,7 +131,7 @@ class RollOut:
     def __init__(self, pool: RunningPool, version: int) -> None:
         self._before = versions(pool.directory)
         with Load(pool) as self._load:
-            self._completed = fabric(pool, "patch", str(version))
+            self._completed = mhsm_fabric(pool, "patch", str(version))
         self._after = versions(pool.directory)
 
     def check(self, *, old: int, new: int) -> None:
@@ -204,10 +199,10 @@ def test_a_patch_raises_the_security_version_permanently(
     attested = [entry["claims"]["mhsm"] for entry in shown["partitions"]]
     signer = hashlib.sha256((patched.directory / "nodes/0/firmware/root.json").read_bytes()).hexdigest()
     assert [(claims["signer"], claims["security_version"]) for claims in attested] == [(signer, 2)] * 3
-    assert fabric(patched, "patch", str(current)).returncode == 0, "there is nothing to do"
-    older = fabric(patched, "patch", "1")
+    assert mhsm_fabric(patched, "patch", str(current)).returncode == 0, "there is nothing to do"
+    older = mhsm_fabric(patched, "patch", "1")
     assert (older.returncode, "firmware cannot be downgraded" in older.stderr) == (1, True)
-    unknown = fabric(patched, "patch", "99")
+    unknown = mhsm_fabric(patched, "patch", "99")
     assert (unknown.returncode, "refuses to STAGE version 99" in unknown.stderr) == (1, True)
     assert versions(patched.directory) == [current] * 3
     assert patched.states() == ["SERVING"] * 3
@@ -236,7 +231,7 @@ def test_broken_firmware_is_rolled_back_and_the_roll_out_stops(
     """G5: at least two partitions always serve, and all three end on the previous version."""
     version = publisher.publish(change=BAD_IMAGES[fault])
     with Load(patched) as load:
-        completed = fabric(patched, "patch", str(version))
+        completed = mhsm_fabric(patched, "patch", str(version))
     assert completed.returncode == 1
     assert f"failed to start version {version} and rolled back to version {current}" in completed.stderr
     patched.await_states(["SERVING"] * 3)
@@ -314,11 +309,11 @@ def test_a_repository_that_was_tampered_with_is_refused(
     good = image.read_bytes()
     for bad in (good[:-1], good + b"x", b"X" + good[1:]):
         image.write_bytes(bad)
-        refused = fabric(patched, "patch", str(version))
+        refused = mhsm_fabric(patched, "patch", str(version))
         assert (refused.returncode, f"refuses to STAGE version {version}" in refused.stderr) == (1, True)
     assert versions(patched.directory) == [current] * 3
     image.write_bytes(good)
-    assert fabric(patched, "patch", str(version)).returncode == 0
+    assert mhsm_fabric(patched, "patch", str(version)).returncode == 0
     assert versions(patched.directory) == [version] * 3
     patched.await_states(["SERVING"] * 3)
 
@@ -402,7 +397,7 @@ def test_epochs_change_while_a_patch_rolls(
     new = make_officers(3)
     changes = EpochChanges(patched, new, seed)
     rolled: list[subprocess.CompletedProcess[str]] = []
-    rolling = threading.Thread(target=lambda: rolled.append(fabric(patched, "patch", str(version))))
+    rolling = threading.Thread(target=lambda: rolled.append(mhsm_fabric(patched, "patch", str(version))))
     try:
         with Load(patched) as load:
             rolling.start()

@@ -84,7 +84,7 @@ def test_no_call_is_lost_and_no_key_is_created_twice_during_a_drain_and_a_kill(e
 def test_no_call_is_lost_and_no_key_is_created_twice_during_a_rolling_patch(examples, patchable):
     """For a client, a patch is three of the previous test's drains and restarts."""
     with traffic(patchable, examples, LANGUAGES) as await_calls:
-        patch = mhsm_fabric(patchable, "patch", "1", seconds=300)
+        patch = mhsm_fabric(patchable, "patch", "1")
         assert patch.returncode == 0, patch.stderr
         await_calls("a rolling patch")
     with closing(Fabric(patchable)) as fabric:

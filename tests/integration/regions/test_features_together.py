@@ -66,7 +66,7 @@ def test_keys_and_roles_survive_each_operation(make_pool, tmp_path):
     run("backup create --output backup")
 
     def patch(region, version, *options):
-        patched = mhsm_fabric(region, "patch", str(version), *options, seconds=300)
+        patched = mhsm_fabric(region, "patch", str(version), *options)
         assert patched.returncode == 0, patched.stderr
         check("patch")
 

@@ -12,6 +12,7 @@ from hsm_pool.node.provisioning import ports
 from hsm_pool.tools.chaos.on_hosts import PoolOnHosts
 from tests.support.loopback_machines import ALL, LoopbackMachines, copy
 from tests.support.running_pool import ROOT, until
+from tests.upgrade.stored_pool import share
 
 EXTERNAL_QUOTA_BYTES = 32 * 1024 * 1024
 
@@ -53,10 +54,7 @@ class ThreeMachines(LoopbackMachines):
 
     def submit_shares(self, attempt, count, domain="security-domain.json"):
         for officer in range(1, count + 1):
-            self.use(
-                f"mhsm security-domain submit-share --yes --attempt {attempt} --security-domain {domain} "
-                f"--officer-key officers/officer-{officer}.key"
-            )
+            self.use(f"{share(attempt, officer, domain)} --yes")
 
     def create_key(self, name):
         with self.client() as client:

@@ -17,7 +17,7 @@ from urllib.parse import urlsplit
 from tests.integration.cli import outage_table
 from tests.integration.cli.outage_table import Step
 from tests.support.loopback_machines import ALL, creation
-from tests.support.running_pool import RunningPool, until
+from tests.support.running_pool import PoolAccess, until
 from tests.upgrade.released import Program
 from tests.upgrade.stored_pool import ACTIVATION
 
@@ -30,22 +30,17 @@ _PAUSE_SECONDS = 2
 """Longer than the clocks may differ."""
 
 
-class _Directory(RunningPool):
-    def up(self):
-        """Leave the start to the version's own command."""
-
-
 class Site:
     """A pool in ``home``, and the means to disrupt it. ``stack`` undoes every fault, and stops the pool."""
 
     def __init__(self, program: Program, home: Path, stack: ExitStack) -> None:
         self.home = home
-        self.pool = _Directory(home / "mhsm")
+        self.pool = PoolAccess(home / "mhsm")
         self.machines = [self.pool] * 3
         self._program = program
         self._stack = stack
 
-    def run(self, *lines: str, at: RunningPool | None = None) -> str:
+    def run(self, *lines: str, at: PoolAccess | None = None) -> str:
         """Run commands of the pool's version, and return the output of the last."""
         option = f"--data-dir {(at or self.pool).directory}"
         return self._program.commands(*(f"{line} {option}" for line in lines), home=self.home)[-1].output
@@ -71,8 +66,8 @@ class Site:
 
     def _start_machines(self) -> None:
         self._program.commands(*creation("--testing"), home=self.home)
-        self.pool = _Directory(self.home / "hsm/operator")
-        self.machines = [_Directory(self.home / f"hsm/machine-{index}") for index in ALL]
+        self.pool = PoolAccess(self.home / "hsm/operator")
+        self.machines = [PoolAccess(self.home / f"hsm/machine-{index}") for index in ALL]
         for machine in self.machines:
             self._stack.callback(self.run, "mhsm down", at=machine)
         for start in [
