@@ -87,7 +87,7 @@ def _compare_idle(directory: Path, tree: Path, seconds: float) -> list[dict[str,
         closing(BenchmarkPool(directory / "idle-now", attended=False)) as now,
         closing(BenchmarkPool(directory / "idle-earlier", tree=tree, attended=False)) as earlier,
     ):
-        processes = {"now": now.process_ids(), "earlier": earlier.process_ids()}
+        processes = {"now": now.processes(), "earlier": earlier.processes()}
         idle = footprint.measure(processes, footprint.POOL_SETTLE_SECONDS, seconds)
     return [
         _cost(name, [(idle["now"][field], idle["earlier"][field])])
