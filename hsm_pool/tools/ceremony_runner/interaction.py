@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import select
 import subprocess
 import termios
 from collections.abc import Sequence
@@ -13,6 +14,7 @@ from rich.console import Console
 
 ATTEMPTS_MAX: Final = 20
 LINE_BYTES_MAX: Final = 4096
+_SIGNAL_CHECK_SECONDS: Final = 0.2
 
 CONTINUE, ABORT, REPEAT = "continue", "abort", "repeat"
 
@@ -50,6 +52,9 @@ class TerminalInteraction:
         with suppress(termios.error):
             termios.tcflush(0, termios.TCIFLUSH)
         self._console.out(prompt, end="", highlight=False)
+        # Python would not handle a signal that arrives just before a blocking read until the read returns.
+        while not select.select([0], [], [], _SIGNAL_CHECK_SECONDS)[0]:
+            pass
         data = os.read(0, LINE_BYTES_MAX)
         return data.decode(errors="replace").rstrip("\r\n") if data else None
 

@@ -587,3 +587,23 @@ def test_the_commands_come_from_the_installed_package(officers_workspace: Worksp
     )
     assert completed.returncode == 0, completed.stderr
     assert sys.executable == inner[0]
+
+
+_PENDING_SIGNAL = """
+import _thread, signal, threading
+from rich.console import Console
+from hsm_pool.tools.ceremony_runner.interaction import TerminalInteraction
+
+signal.signal(signal.SIGINT, signal.default_int_handler)
+interaction = TerminalInteraction(Console())
+try:
+    threading.Timer(0.1, _thread.interrupt_main).start()
+    interaction.line("")
+except KeyboardInterrupt:
+    raise SystemExit(130)
+"""
+
+
+def test_a_prompt_handles_a_signal_that_does_not_interrupt_its_read() -> None:
+    with subprocess.Popen([sys.executable, "-c", _PENDING_SIGNAL], stdin=subprocess.PIPE) as prompt:
+        assert prompt.wait(60) == 130
