@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import json
 import urllib.error
 from collections.abc import Mapping, Sequence
@@ -154,12 +155,15 @@ def _post(
     ca_file = connection.client_ca_file
     identity = Identity(administrator.certificate_file, administrator.key_file, ca_file)
     problem = "the cloud process did not respond"
+    provisional = None
     for url in urls:
         try:
             opener = issuer_server.opener(ca_file, identity, failover=len(urls) > 1)
             with opener.open(url + path, json.dumps(content).encode(), timeout=seconds) as response:
                 result: dict[str, Any] = json.loads(response.read(_BYTES_MAX))
+            if provisional or not _reached_no_partition(result):
                 return result
+            provisional = result  # its machine may be isolated; a second such token indicates an outage
         except urllib.error.HTTPError as error:
             error.close()
             problem = f"the cloud process rejected the request (HTTP {error.code})"
@@ -172,4 +176,12 @@ def _post(
             problem += ": no partition is serving, so it cannot check the administrator's role"
         except (OSError, HTTPException, ValueError):
             continue
+    if provisional:
+        return provisional
     raise NoIssuer(problem)
+
+
+def _reached_no_partition(response: Mapping[str, Any]) -> bool:
+    """An issuer that cannot check the administrator's role gives its token a critical header."""
+    header, separator, _ = response.get("access_token", "").partition(".")
+    return bool(separator) and "crit" in json.loads(base64.urlsafe_b64decode(header + "=="))
