@@ -90,7 +90,7 @@ def test_the_demo_fails_if_the_recovery_loses_a_key(monkeypatch, capsys):
 
     def restore_all_but_one(pool, backup):
         restore(pool, backup)
-        with Pool.connect(pool.data) as client:
+        with Pool.connect(pool.directory) as client:
             name = next(key.name for key in client.list_keys() if key.name.startswith("keys/load-"))
             client.delete_key(name.partition("/versions/")[0])
 
