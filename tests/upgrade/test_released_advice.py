@@ -10,6 +10,7 @@ import pytest
 from hsm_pool.cli.common.exit_codes import UNREACHABLE
 from tests.integration.status import incidents, sites
 from tests.integration.status.scripted_operator import WrongAdvice
+from tests.support.running_pool import until
 from tests.upgrade.released import VERSION_1_5
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full, pytest.mark.needs("etcdctl")]
@@ -48,5 +49,6 @@ def test_the_advice_of_1_5_is_rejected(program_of, tmp_path, seed, site_name, st
         tasks = incidents.enter(incident, site, seed)
         incidents.await_codes(site, incident.states[0])
         incidents.await_agreement(site)
+        until(lambda: site.status().returncode == exit_code, 60, "the leases have expired in an outage")
         with pytest.raises(WrongAdvice, match=verdict):
             incidents.follow(incident, site, tasks, read=read, patience=10)
