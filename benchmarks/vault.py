@@ -145,7 +145,9 @@ class Server:
 
     def _post(self, path: str, content: dict[str, Any]) -> None:
         """Send a request to the active node until it succeeds."""
-        wait_for(lambda: self._call(self._active_node(), "POST", path, content) is not None, path)
+        wait_for(
+            lambda: self._call(self._active_node(), "POST", path, content) is not None, f"Vault's {path}"
+        )
 
     def _call(
         self,
@@ -202,4 +204,4 @@ class Vault(Server):
             f"-dev-listen-address=127.0.0.1:{self._ports[0]}",
             "-dev-no-store-token",
         )
-        wait_for(lambda: self._call(0, "GET", "sys/health"), "unsealed node")
+        wait_for(lambda: self._call(0, "GET", "sys/health"), "an unsealed Vault node")

@@ -44,7 +44,7 @@ class VaultCluster(Server):
             servers = response["data"]["config"]["servers"] if response else []
             return sum(server["voter"] for server in servers) == _NODES
 
-        wait_for(all_vote, "three voters")
+        wait_for(all_vote, "three Vault voters")
 
     def lose_leaders(self, runs: int, say: Callable[[str], None]) -> dict[str, Any]:
         """Repeatedly kill the leader under load; return the impact on writers."""
@@ -129,7 +129,7 @@ class VaultCluster(Server):
             status = self._status(index)
             return bool(status) and not status["sealed"]
 
-        wait_for(unsealed, "unsealed node")
+        wait_for(unsealed, "an unsealed Vault node")
 
     def _write(self, written: Waits, ended: threading.Event) -> None:
         number = 0
@@ -150,16 +150,16 @@ class VaultCluster(Server):
             responses = [self._call(index, "GET", "sys/leader") or {} for index in range(_NODES)]
             return [index for index, response in enumerate(responses) if response.get("is_self")]
 
-        return wait_for(leaders, "leader")[0]
+        return wait_for(leaders, "Vault's leader")[0]
 
     def _seal_status(self, index: int) -> dict[str, Any]:
-        return wait_for(lambda: self._status(index), "responding node")
+        return wait_for(lambda: self._status(index), "a response from Vault")
 
 
 def _wait_for_write(written: Waits) -> None:
     """Wait for the next successful write."""
     count = len(written.waits_ms())
-    wait_for(lambda: len(written.waits_ms()) > count, "successful write")
+    wait_for(lambda: len(written.waits_ms()) > count, "a successful write to Vault")
 
 
 def _write_certificate(certificate_file: Path, key_file: Path) -> None:
