@@ -19,6 +19,8 @@ from hsm_pool.tools.harness.local_pool import PARTITIONS
 _MACHINE_IDENTITY: Final = ("pool.json", "pki", "clients", "fabric", "token-issuer")
 _NODE_IDENTITY: Final = ("pki", "platform", "owner", "node.json", "partition.json", "firmware/root.json")
 _COPY_ATTEMPTS: Final = 3
+_COMMAND_SECONDS: Final = 900.0
+"""A rolling restart can wait for several faults to end."""
 
 
 class MachineSet:
@@ -39,7 +41,7 @@ class MachineSet:
                 command = self.hosts.command(index, command)
             except KeyError:  # another thread can power the host off at any time
                 return subprocess.CompletedProcess(command, 1, "", f"host {index} is off")
-        return subprocess.run(command, capture_output=True, text=True, check=False)
+        return subprocess.run(command, capture_output=True, text=True, timeout=_COMMAND_SECONDS, check=False)
 
     def start_machine(self, index: int, *options: str) -> subprocess.CompletedProcess[str]:
         command = interpreter.module_command("hsm_pool.cli", "up", *options)
