@@ -24,6 +24,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 
 from hsm_pool.cli.common.exit_codes import UNKNOWN, UNREACHABLE
+from hsm_pool.client import real_clock
 from hsm_pool.client.calls import Call
 from hsm_pool.client.connection import NoConnection
 from hsm_pool.client.errors import CallIndefinite, PoolUnreachable
@@ -104,13 +105,13 @@ def until(condition: Callable[[], T | None], seconds: float, what: str | Callabl
 
     A wait longer than ``seconds`` is reported as an extra retry; it fails after SECONDS_MIN at the earliest.
     """
-    if value := wait_until(condition, seconds, _POLL_SECONDS):
-        return value
+    began = real_clock.monotonic()
     limit = max(seconds, SECONDS_MIN)
-    value = wait_until(condition, limit - seconds, _POLL_SECONDS)
+    value = wait_until(condition, limit, _POLL_SECONDS)
     if not value:
         raise AssertionError(f"not within {limit} s: {what if isinstance(what, str) else what()}")
-    report_retry(f"wait longer than {seconds} s for {what if isinstance(what, str) else 'a condition'}")
+    if real_clock.monotonic() - began > seconds:
+        report_retry(f"wait longer than {seconds} s for {what if isinstance(what, str) else 'a condition'}")
     return value
 
 
