@@ -3,47 +3,42 @@
 from __future__ import annotations
 
 import argparse
-import json
 import os
 import random
 import sys
-import tempfile
 import time
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from hsm_pool.client.pool import Pool
-from hsm_pool.errors import MHSMError, PoolLocked
+from hsm_pool.errors import PoolLocked
 from hsm_pool.tools.demo import files, maintenance
 from hsm_pool.tools.demo.workload import Ledger, Workload
 from hsm_pool.tools.harness.attended_pool import AttendedPool, Domain
-from hsm_pool.tools.harness.interruption import interruptible
 from hsm_pool.tools.harness.local_pool import wait_for
 from hsm_pool.tools.harness.operator_command import mhsm
+from hsm_pool.tools.harness.scenario import Scenario, run_command
 from mhsm.keys.v1 import keys_pb2
 
-INTERRUPTED = 130
 _MAINTENANCE_PAUSE_SECONDS = 0.15
 """Limits the load during the patch, which leaves processor time for the partitions' restarts."""
 
 
-class Demo:
+class Demo(Scenario):
+    interruption_message = "stopped, and so is its pool"
+
     def __init__(self, directory: Path, seed: int, seconds: float, *, quiet: bool) -> None:
-        self._directory = directory
+        super().__init__(directory, seed, quiet=quiet)
         self._pool = AttendedPool(directory / "pool", self.say)
         self._firmware_keys = directory / "firmware-keys"
-        self._seed = seed
         self._seconds = max(0.0, seconds)
-        self._quiet = quiet
-        self._started = time.monotonic()
 
-    def say(self, text: str) -> None:
-        if not self._quiet:
-            print(f"[{time.monotonic() - self._started:6.1f} s] {text}", flush=True)
+    def failure_summary(self) -> dict[str, Any]:
+        return {"ok": False, "seed": self._seed}
 
     def run(self) -> dict[str, Any]:
-        """Run the scenario, stop its pool and return the summary."""
         try:
             return self._run_scenario()
         finally:
@@ -245,24 +240,7 @@ def main() -> int:
     parser.add_argument("--seconds", type=float, default=8.0, help="total load time around the kill")
     parser.add_argument("--keep", type=Path, default=None, help="keep all files in this new directory")
     arguments = parser.parse_args()
-    seed = random.SystemRandom().randrange(2**31) if arguments.seed is None else arguments.seed
-    with interruptible(), tempfile.TemporaryDirectory(prefix="mhsm-demo-") as temporary:
-        directory = Path(temporary)
-        if arguments.keep:
-            directory = arguments.keep.absolute()
-            directory.mkdir(mode=0o700, parents=True)
-        demo = Demo(directory, seed, arguments.seconds, quiet=arguments.json)
-        try:
-            summary = demo.run()
-        except KeyboardInterrupt:
-            disposition = "is kept" if arguments.keep else "is deleted"
-            print(f"demo: stopped, and so is its pool; {directory} {disposition}", file=sys.stderr)
-            return INTERRUPTED
-        except (RuntimeError, MHSMError) as error:
-            print(f"demo: {error} (seed {seed})", file=sys.stderr)
-            summary = {"ok": False, "seed": seed}
-    print(json.dumps(summary))
-    return 0 if summary["ok"] else 1
+    return run_command("demo", partial(Demo, seconds=arguments.seconds), arguments)
 
 
 if __name__ == "__main__":

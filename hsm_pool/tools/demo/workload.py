@@ -129,7 +129,7 @@ class Workload:
         self._data_directory = data_directory
         self._signing_key = signing_key
         self._stop = threading.Event()
-        self._in_flight = 0
+        self.writes_in_flight = 0
         self._in_flight_lock = threading.Lock()
         self._threads = [
             threading.Thread(target=self._sign, args=(seed + n,), name=f"signer-{n}") for n in range(_SIGNERS)
@@ -146,10 +146,6 @@ class Workload:
         self._stop.set()
         for thread in self._threads:
             thread.join()
-
-    @property
-    def writes_in_flight(self) -> int:
-        return self._in_flight
 
     def _attempt(self, tally: Tally, operation: Callable[[], object]) -> bool | None:
         """Run an operation and count its outcome.
@@ -178,7 +174,7 @@ class Workload:
         with Pool.connect(self._data_directory) as pool:
             while not self._stop.wait(self.pause_seconds):
                 with self._in_flight_lock:
-                    self._in_flight += 1
+                    self.writes_in_flight += 1
                 try:
                     if alive and generator.random() < 0.4:
                         self._delete(pool, alive.pop(generator.randrange(len(alive))))
@@ -189,7 +185,7 @@ class Workload:
                             alive.append(key_id)
                 finally:
                     with self._in_flight_lock:
-                        self._in_flight -= 1
+                        self.writes_in_flight -= 1
 
     def _create(self, pool: Pool, key_id: str) -> bool:
         new_keys: list[keys_pb2.Key] = []

@@ -3,39 +3,33 @@
 from __future__ import annotations
 
 import argparse
-import json
-import random
 import sys
-import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from hsm_pool.client.pool import Pool
-from hsm_pool.errors import MHSMError
 from hsm_pool.limits import KEYS_MAX
 from hsm_pool.tools.harness.attended_pool import AttendedPool, Domain
-from hsm_pool.tools.harness.interruption import interruptible
+from hsm_pool.tools.harness.scenario import Scenario, run_command
 from hsm_pool.tools.rehearsal import keys, roles
 
-INTERRUPTED = 130
 _REPORT_SECONDS = 2.0
 
 
-class Rehearsal:
+class Rehearsal(Scenario):
+    interruption_message = "stopped, and so are its pools"
+
     def __init__(self, directory: Path, count: int, seed: int, *, quiet: bool) -> None:
-        self._directory = directory
+        super().__init__(directory, seed, quiet=quiet)
         self._count = count
-        self._seed = seed
-        self._quiet = quiet
-        self._started = time.monotonic()
         self.seconds: dict[str, float] = {}
 
-    def say(self, text: str) -> None:
-        if not self._quiet:
-            print(f"[{time.monotonic() - self._started:6.1f} s] {text}", flush=True)
+    def failure_summary(self) -> dict[str, Any]:
+        return {"ok": False, "compared": False, "keys": 0, "mismatches": 0, "seconds": self.seconds}
 
     @contextmanager
     def step(self, name: str, what: str) -> Iterator[None]:
@@ -135,30 +129,7 @@ def main() -> int:
     arguments = parser.parse_args()
     if not 1 <= arguments.keys <= KEYS_MAX:
         parser.error(f"--keys must be from 1 to {KEYS_MAX}, got {arguments.keys}")
-    seed = random.SystemRandom().randrange(2**31) if arguments.seed is None else arguments.seed
-    with interruptible(), tempfile.TemporaryDirectory(prefix="mhsm-rehearsal-") as temporary:
-        directory = Path(temporary)
-        if arguments.keep:
-            directory = arguments.keep.absolute()
-            directory.mkdir(mode=0o700, parents=True)
-        rehearsal = Rehearsal(directory, arguments.keys, seed, quiet=arguments.json)
-        try:
-            summary = rehearsal.run()
-        except KeyboardInterrupt:
-            disposition = "is kept" if arguments.keep else "is deleted"
-            print(f"rehearsal: stopped, and so are its pools; {directory} {disposition}", file=sys.stderr)
-            return INTERRUPTED
-        except (RuntimeError, MHSMError) as error:
-            print(f"rehearsal: {error} (seed {seed})", file=sys.stderr)
-            summary = {
-                "ok": False,
-                "compared": False,
-                "keys": 0,
-                "mismatches": 0,
-                "seconds": rehearsal.seconds,
-            }
-    print(json.dumps(summary))
-    return 0 if summary["ok"] else 1
+    return run_command("rehearsal", partial(Rehearsal, count=arguments.keys), arguments)
 
 
 if __name__ == "__main__":
