@@ -59,13 +59,7 @@ class Changes(Workload):
 
     def _use(self, number: int, client: Pool) -> None:
         invoked_at = time.monotonic()
-        try:
-            self.context.observations.observe(
-                "cryptography", lambda: client.sign(f"keys/{self._keys[number]}", "ES256", _DIGEST)
-            )
-            used = True
-        except (KeyNotUsable, KeySoftDeleted):
-            used = False
+        used = self.try_sign(client, self._keys[number], _DIGEST, KeyNotUsable, KeySoftDeleted)
         if not self._logs[number].explains(used=used, invoked_at=invoked_at, returned_at=time.monotonic()):
             text = f"{self._keys[number]} {'was used' if used else 'was refused'} after it had been changed"
             self.context.findings.add("stale operation", text)

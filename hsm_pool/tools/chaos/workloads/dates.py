@@ -75,13 +75,7 @@ class Dates(Workload):
 
     def _use(self, key: str, validity: Validity, index: int) -> None:
         invoked_at = self._now()
-        try:
-            self.context.observations.observe(
-                "cryptography", lambda: self._pinned[index].sign(f"keys/{key}", "ES256", bytes(32))
-            )
-            used = True
-        except KeyNotUsable:
-            used = False
+        used = self.try_sign(self._pinned[index], key, bytes(32), KeyNotUsable)
         outcome = "used" if used else "denied"
         self._outcomes[outcome] += 1
         if not validity.explains(used=used, invoked_at=invoked_at, returned_at=self._now()):

@@ -57,13 +57,7 @@ class Roles(Workload):
             self._change()
             return
         client, invoked_at = rng.choice(self._pinned), time.monotonic()
-        try:
-            self.context.observations.observe(
-                "cryptography", lambda: client.sign(f"keys/{self._key}", "ES256", _DIGEST)
-            )
-            used = True
-        except AccessError:
-            used = False
+        used = self.try_sign(client, self._key, _DIGEST, AccessError)
         if not self._log.explains(used=used, invoked_at=invoked_at, returned_at=time.monotonic()):
             text = f"a client {'used' if used else 'was denied'} {self._key} after its role was changed"
             self.context.findings.add("stale operation", text)

@@ -74,6 +74,16 @@ class Workload:
     def after_idle(self, rng: random.Random, /) -> None:
         """Send the first requests after the pool has been left idle, before the worker threads resume."""
 
+    def try_sign(self, client: Pool, key_id: str, digest: bytes, *denials: type[MHSMError]) -> bool:
+        """Sign with a P-256 key. Return False if the request fails with one of ``denials``."""
+        try:
+            self.context.observations.observe(
+                "cryptography", lambda: client.sign(f"keys/{key_id}", "ES256", digest)
+            )
+        except denials:
+            return False
+        return True
+
     def retry_until_resolved(self, send: Callable[[str], T]) -> T | None:
         """Send a write request, and retry it with the same request ID until its outcome is known.
 
