@@ -384,7 +384,6 @@ class _Run:
     def _inject_faults(self, faults: list[Fault]) -> None:
         seen = self._observations
         until = time.monotonic() + self._plan.seconds
-        self._wait_for_load(0)
         injector = OverlapInjector(
             self._pool, faults, self._plan.seed, self._stop, self._context.healing, seen.now
         )

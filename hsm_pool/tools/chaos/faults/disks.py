@@ -46,10 +46,8 @@ def _failing_writes(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
         return not_injected(f"the writes of partition {index} fail already")
 
     def end() -> None:
-        try:
+        with suppress(ProcessLookupError):  # it ended meanwhile, and the new one has no such limit
             resource.prlimit(process_id, resource.RLIMIT_FSIZE, before)
-        except ProcessLookupError:
-            return  # it ended meanwhile, and the new one has no such limit
 
     return ActiveFault(f"partition {index}", end, was_observed=lambda: cannot_write(pool, index))
 
@@ -198,17 +196,16 @@ def replace_partition(pool: PoolUnderTest, index: int) -> None:
 def _full_disk(pool: PoolUnderTest, _: random.Random) -> ActiveFault:
     """Fill the pool's dedicated disk until the fault ends."""
     filler = pool.directory.parent / "filler"
-    free = os.statvfs(pool.directory)
+    free_bytes = shutil.disk_usage(pool.directory).free
     # The pool may use some of the space meanwhile. The allocation then fails, but keeps what it got.
     with filler.open("wb") as file, suppress(OSError):
-        os.posix_fallocate(file.fileno(), 0, max(4096, free.f_bavail * free.f_frsize - _FREE_BYTES))
+        os.posix_fallocate(file.fileno(), 0, max(4096, free_bytes - _FREE_BYTES))
 
     def end() -> None:
         filler.unlink()
         os.sync()  # otherwise a later power cut would restore the file
 
-    left = os.statvfs(pool.directory)
-    is_full = left.f_bavail * left.f_frsize < _FULL_BELOW_BYTES
+    is_full = shutil.disk_usage(pool.directory).free < _FULL_BELOW_BYTES
     return ActiveFault("the disk of all partitions", end, was_observed=lambda: is_full)
 
 
