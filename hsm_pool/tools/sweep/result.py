@@ -9,7 +9,7 @@ from typing import Any
 
 from hsm_pool.tools.sweep.cases import Row, Skip
 from hsm_pool.tools.sweep.outcomes import Judgment, Outcome
-from hsm_pool.tools.sweep.plan import FAULTS, OUTAGE, SweepPlan
+from hsm_pool.tools.sweep.plan import FAULTS, OUTAGE
 from hsm_pool.tools.sweep.requests import Request
 from hsm_pool.tools.sweep.table import Table, cell_of, count_of
 
@@ -53,14 +53,9 @@ class Skipped:
 
 @dataclass
 class SweepResult(Table[Case]):
-    plan: SweepPlan
-    requests: int = 0
-    cases: list[Case] = field(default_factory=list)
     skipped: dict[tuple[Request, Skip], Skipped] = field(default_factory=dict)
-    doubts: list[str] = field(default_factory=list)
     run_seconds: list[float] = field(default_factory=list)
     """The duration of each run of the program, including those without faults."""
-    was_interrupted: bool = False
 
     def skip(self, row: Row, reason: Skip) -> None:
         skipped = self.skipped.setdefault((row.pattern, reason), Skipped(row, row, reason))
@@ -123,7 +118,6 @@ class SweepResult(Table[Case]):
     def as_document(self) -> dict[str, Any]:
         return {
             **super().as_document(),
-            "requests": self.requests,
             "skipped": [
                 {"request": each.label, "cases": each.cases, "reason": each.reason.value}
                 for each in self.skipped.values()

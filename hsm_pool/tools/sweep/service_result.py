@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from typing import Any
 
 from hsm_pool.tools.sweep.events import EVENTS
 from hsm_pool.tools.sweep.outcomes import Judgment, Outcome
-from hsm_pool.tools.sweep.plan import SweepPlan
 from hsm_pool.tools.sweep.table import Table, cell_of, count_of
 
 
@@ -33,14 +32,7 @@ class EventCase:
         return [self.event, cell_of(self.judgment), probes, recovery]
 
 
-@dataclass
 class ServiceResult(Table[EventCase]):
-    plan: SweepPlan
-    requests: int = 0
-    cases: list[EventCase] = field(default_factory=list)
-    doubts: list[str] = field(default_factory=list)
-    was_interrupted: bool = False
-
     def table(self) -> list[list[str]]:
         return [["event", "result", "failed probes", "time to recover"], *(case.cells for case in self.cases)]
 
@@ -68,9 +60,6 @@ class ServiceResult(Table[EventCase]):
 
     def replay(self, case: EventCase) -> str:
         return replace(self.plan, faults=(case.event,), accepted=()).command()
-
-    def as_document(self) -> dict[str, Any]:
-        return {**super().as_document(), "requests": self.requests}
 
     def case_document(self, case: EventCase) -> dict[str, Any]:
         return {

@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from typing import Any, Final, Generic, Protocol, TypeVar
 
 from hsm_pool.tools.chaos.checkers.linearizability import Verdict
@@ -35,12 +35,14 @@ def accept(judgment: Judgment) -> Judgment:
     return judgment
 
 
+@dataclass
 class Table(ABC, Generic[C]):
     plan: SweepPlan
-    cases: list[C]
-    doubts: list[str]
+    requests: int = 0
+    cases: list[C] = field(default_factory=list)
+    doubts: list[str] = field(default_factory=list)
     """Reasons to distrust the test, other than its cases' outcomes."""
-    was_interrupted: bool
+    was_interrupted: bool = False
 
     @abstractmethod
     def table(self) -> list[list[str]]:
@@ -104,6 +106,7 @@ class Table(ABC, Generic[C]):
             "counts": {outcome.name.lower(): self.counts[outcome] for outcome in Outcome},
             "cases": [self.case_document(case) for case in self.cases],
             "replay": self.plan.command(),
+            "requests": self.requests,
         }
 
     def case_document(self, case: C) -> dict[str, Any]:
