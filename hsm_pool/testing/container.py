@@ -15,14 +15,13 @@ import posixpath
 import secrets
 import ssl
 import tempfile
-import time
 import uuid
 import warnings
 from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self
 
-from hsm_pool.client import real_clock
+from hsm_pool.client.waiting import wait_until
 from hsm_pool.cloud.programs import network_variables
 from hsm_pool.cloud.programs.java import TRUST_STORE
 from hsm_pool.common.azure import azure_hosts
@@ -96,11 +95,8 @@ class MhsmContainer(DockerContainer):
             RuntimeError: The container exited, or was not ready in time. The message ends with its log.
         """
         super().start()
-        deadline = real_clock.monotonic() + self._startup_seconds
-        while not self._is_ready():
-            if real_clock.monotonic() > deadline:
-                raise self._failure(f"the pool is not ready after {self._startup_seconds:.0f} s")
-            time.sleep(_POLL_SECONDS)
+        if not wait_until(self._is_ready, self._startup_seconds, _POLL_SECONDS):
+            raise self._failure(f"the pool is not ready after {self._startup_seconds:.0f} s")
         for line in self.get_logs()[1].decode(errors="replace").splitlines():
             if line.startswith(f"warning: {_SEED_FILE}"):
                 warnings.warn(line.removeprefix("warning: "), SeedWarning, stacklevel=2)

@@ -5,7 +5,6 @@ It creates test local master keys (LMKs), and assigns a role to the built-in pay
 
 from __future__ import annotations
 
-import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -13,13 +12,13 @@ from typing import Final
 from hsm_pool.client.errors import PoolUnreachable
 from hsm_pool.client.payment import PaymentAdmin, PaymentHost
 from hsm_pool.client.pool import Pool
+from hsm_pool.client.waiting import attempts
 from hsm_pool.common.settings import PAYMENT_HOST, PLAIN_PAYMENT_HOST
 from hsm_pool.errors import KeyExists, RoleAssignmentExists
 from hsm_pool.partition.core.access import host_access
 from mhsm.payment.v1.payment_pb2 import CreateLmk, Proposal
 
 _READY_SECONDS: Final = 30.0
-_POLL_SECONDS: Final = 0.05
 
 
 def prepare(data_directory: Path) -> None:
@@ -52,8 +51,7 @@ def _await_listener(data_directory: Path) -> None:
 
     A partition starts listening on the payment port shortly after it starts serving.
     """
-    until = time.monotonic() + _READY_SECONDS
-    while time.monotonic() < until:
+    for _ in attempts(_READY_SECONDS):
         try:
             with PaymentHost.connect(data_directory) as host:
                 if host.command(b"NO00").startswith(b"NP00"):
@@ -61,5 +59,4 @@ def _await_listener(data_directory: Path) -> None:
         except OSError as error:
             if isinstance(error, PoolUnreachable):  # the certificate has expired
                 raise
-        time.sleep(_POLL_SECONDS)
     raise PoolUnreachable(f"the Payment HSM did not respond within {_READY_SECONDS:.0f} s")

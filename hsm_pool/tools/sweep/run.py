@@ -21,6 +21,7 @@ from hsm_pool.client.audit_records import read_records
 from hsm_pool.client.builders import testing_calls
 from hsm_pool.client.builders.testing_calls import FaultFields
 from hsm_pool.client.pool import Pool
+from hsm_pool.client.waiting import attempts
 from hsm_pool.common.audit.audit_record import AuditRecord
 from hsm_pool.errors import MHSMError
 from hsm_pool.seed.policies import follow_reset
@@ -46,7 +47,6 @@ _BACKOFF_SECONDS: Final = 60.0
 _SLOWDOWN: Final = 3
 _RECORD_SECONDS: Final = 10.0
 """How long a delayed request may lack its audit record after the program has exited."""
-_POLL_SECONDS: Final = 0.05
 _KEEPS_STATE: Final = (
     "it may depend on files of an earlier run, or on something that a reset keeps (mhsm help reset)"
 )
@@ -244,8 +244,8 @@ class _Sweep:
         read = partial(self._read_requests, starts, may_truncate=exit_code != 0)
         sent = self._nodes.retry_while_unavailable(read)
         faulted = sum(request.faulted for request in sent)
-        if fault and not faulted:
-            sent = self._await_faulted_request(read, sent)
+        if fault and not faulted and any(each.injected for each in pool.list_faults()):
+            sent = self._await_faulted_request(read)
         outage_ended = lasts and (
             seconds > self._timeout_seconds or faulted >= limits.SWEEP_OUTAGE_ATTEMPTS_MAX
         )
@@ -255,16 +255,12 @@ class _Sweep:
         with suppress(MHSMError):  # the case then ends at its time limit
             self._pool.clear_faults()
 
-    def _await_faulted_request(
-        self, read: Callable[[], tuple[Request, ...]], sent: tuple[Request, ...]
-    ) -> tuple[Request, ...]:
+    def _await_faulted_request(self, read: Callable[[], tuple[Request, ...]]) -> tuple[Request, ...]:
         """A delayed request gets its record only when the partition notices that its caller has gone."""
-        if not any(fault.injected for fault in self._pool.list_faults()):
-            return sent
-        deadline = time.monotonic() + _RECORD_SECONDS
-        while not any(request.faulted for request in sent) and time.monotonic() < deadline:
-            time.sleep(_POLL_SECONDS)
+        for _ in attempts(_RECORD_SECONDS):
             sent = self._nodes.retry_while_unavailable(read)
+            if any(request.faulted for request in sent):
+                break
         return sent
 
     def _read_stdout(self) -> str:
