@@ -9,10 +9,11 @@ from pathlib import Path
 from typing import NamedTuple
 
 from hsm_pool.client import region_pair
+from hsm_pool.node.files import table
 from hsm_pool.node.files.damage import Damage
 from hsm_pool.status.findings import Effect
 from hsm_pool.status.firmware import Firmware
-from hsm_pool.status.redundancy import Redundancy
+from hsm_pool.status.redundancy import CONTROLLER_SILENT_SECONDS_MAX, Redundancy
 from hsm_pool.status.rows import PartitionStatus, serving_indexes
 from mhsm.backup.v1.backup_pb2 import Restore
 from mhsm.security_domain.v1.security_domain_pb2 import Ceremony
@@ -35,6 +36,10 @@ class Files:
     ca_expiry: date | None = None
     """Like ``server_expiry``, it is set only if that date is near or past."""
     server_expiry: date | None = None
+
+    def node_of(self, file: Damage) -> int | None:
+        """Return None for a file that the nodes share, or that belongs to a nested pool."""
+        return table.node_of(file.name) if file.directory == self.directory else None
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +66,10 @@ class Observations:
         return len(set(self.hosts)) == 1
 
     @property
+    def controller_is_silent(self) -> bool:
+        return (self.controller_silent_seconds or 0) > CONTROLLER_SILENT_SECONDS_MAX
+
+    @property
     def serving(self) -> list[int]:
         return serving_indexes(self.rows)
 
@@ -81,6 +90,3 @@ class Observations:
     def machine_of(self, node: int) -> int | None:
         """Return the ``machine`` of a step that must run beside a node."""
         return None if self.is_one_machine else node
-
-    def is_paused(self, name: str, node: int) -> bool:
-        return any((each.name, each.node) == (name, node) for each in self.paused)

@@ -21,6 +21,7 @@ State = Literal[
 ]
 PROXIED = "PROXIED"
 """The ``cause`` of a partition that does not respond through an HTTP proxy."""
+FIRMWARE_CAUSES = frozenset({FaultCause.FAULTY_FIRMWARE, FaultCause.UNREADABLE_RECORD})
 
 
 @dataclass(slots=True)
@@ -86,8 +87,7 @@ class PartitionStatus:
     @property
     def has_bad_data(self) -> bool:
         """Whether it is quarantined for a reason that other firmware cannot remove."""
-        firmware_causes = {FaultCause.FAULTY_FIRMWARE, FaultCause.UNREADABLE_RECORD}
-        return self.state == "QUARANTINED" and self.cause not in firmware_causes
+        return self.state == "QUARANTINED" and self.cause not in FIRMWARE_CAUSES
 
 
 def serving_indexes(rows: Sequence[PartitionStatus]) -> list[int]:

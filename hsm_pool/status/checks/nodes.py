@@ -12,9 +12,9 @@ from hsm_pool.common.network.probes import ConnectionFault
 from hsm_pool.node.files import damage, table
 from hsm_pool.status.checks import repairs
 from hsm_pool.status.findings import Code, Effect, Finding, Manual, Step, words
-from hsm_pool.status.observations import Observations
+from hsm_pool.status.observations import Observations, PausedProcess
 from hsm_pool.status.process_failures import FAILURES_SHOWN, PROCESSES
-from hsm_pool.status.redundancy import CONTROLLER_SILENT_SECONDS_MAX, Problem
+from hsm_pool.status.redundancy import Problem
 from hsm_pool.status.rows import PROXIED, PartitionStatus
 
 _KILL_OPTIONS: Final = {
@@ -61,10 +61,9 @@ def _resume(observed: Observations, name: str, node: int) -> tuple[Step, ...]:
 
 
 def controller(observed: Observations) -> Iterator[Finding]:
-    seconds = observed.controller_silent_seconds or 0
-    is_hung = seconds > CONTROLLER_SILENT_SECONDS_MAX
     first = observed.rows[0]
-    if is_hung:
+    if observed.controller_is_silent:
+        seconds = observed.controller_silent_seconds
         message = f"fabric controller: no status for {seconds} s: it is stopped or hung"
         steps: tuple[Step, ...] = ()
         if observed.controller_runs:
@@ -73,7 +72,7 @@ def controller(observed: Observations) -> Iterator[Finding]:
         yield Finding(Code.CONTROLLER_SILENT, message, Effect.LESS_REDUNDANCY, None, steps)
     for problem in _problems(observed, "fabric_controller"):
         steps = ()
-        if first.responds and not is_hung:
+        if first.responds and not observed.controller_is_silent:
             steps = (_OPEN_PORT,) if first.is_here else (repairs.status_on(0), _ELSE_OPEN_PORT)
         yield Finding(Code.CONTROLLER_SILENT, problem.message, Effect.LESS_REDUNDANCY, problem.index, steps)
 
@@ -81,8 +80,7 @@ def controller(observed: Observations) -> Iterator[Finding]:
 def damaged_files(observed: Observations) -> Iterator[Finding]:
     groups: dict[tuple[tuple[Step, ...], int | None], list[damage.Damage]] = defaultdict(list)
     for each in observed.files.damaged:
-        node = table.node_of(each.name) if each.directory == observed.files.directory else None
-        groups[_file_steps(observed, each), node].append(each)
+        groups[_file_steps(observed, each), observed.files.node_of(each)].append(each)
     for (steps, node), files in groups.items():
         is_needed = any(each.stops or each.recovery is table.Recovery.REBUILT for each in files)
         is_needed = is_needed or any(_reader_is_down(observed, each) for each in files)
@@ -97,8 +95,7 @@ def _reader_is_down(observed: Observations, file: damage.Damage) -> bool:
     if (node := table.node_of(file.name)) is not None:
         return not observed.rows[node].responds
     if file.name.startswith("fabric/"):
-        is_silent = (observed.controller_silent_seconds or 0) > CONTROLLER_SILENT_SECONDS_MAX
-        return is_silent or not observed.controller_runs
+        return observed.controller_is_silent or not observed.controller_runs
     return bool(observed.cloud_failures)
 
 
@@ -204,7 +201,7 @@ def unreachable_ports(observed: Observations) -> Iterator[Finding]:
         node = problem.index
         if not observed.rows[node].is_here:
             steps: tuple[Step, ...] = (repairs.status_on(node), _ELSE_OPEN_PORT)
-        elif observed.is_paused("token_issuer", node) or observed.cloud_failures:
+        elif PausedProcess("token_issuer", node) in observed.paused or observed.cloud_failures:
             continue
         else:
             steps = ()  # it is restarting

@@ -14,9 +14,8 @@ from hsm_pool.status.checks import repairs
 from hsm_pool.status.checks.nodes import is_cut_off
 from hsm_pool.status.findings import Code, Effect, Finding, Manual, Step, words
 from hsm_pool.status.observations import Observations
-from hsm_pool.status.rows import PartitionStatus
+from hsm_pool.status.rows import FIRMWARE_CAUSES, PartitionStatus
 
-_FIRMWARE_CAUSES: Final = frozenset({FaultCause.FAULTY_FIRMWARE, FaultCause.UNREADABLE_RECORD})
 _BACK_UP_NOW: Final = replace(remedies.BACK_UP, text="back up the pool while one partition still serves")
 
 
@@ -39,7 +38,7 @@ def states(observed: Observations) -> Iterator[Finding]:
 
 
 def _classify(observed: Observations, row: PartitionStatus) -> tuple[Code, tuple[Step, ...]]:
-    if row.cause in _FIRMWARE_CAUSES:
+    if row.cause in FIRMWARE_CAUSES:
         return Code.FIRMWARE_FAULTY, _firmware_steps(observed, row)
     if row.cause == FaultCause.WRONG_BACKUP_KEY:
         return Code.WRONG_BACKUP_KEY, () if observed.ceremonies else remedies.NEW_BACKUP_KEY

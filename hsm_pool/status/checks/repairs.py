@@ -36,7 +36,7 @@ def may_be_damaged(observed: Observations, row: PartitionStatus) -> bool:
     """Like :func:`is_damaged`, but include the signs that only the node's own machine sees."""
     files = observed.files
     rebuilt = (each for each in files.damaged if each.recovery is table.Recovery.REBUILT)
-    if any(each.directory == files.directory and table.node_of(each.name) == row.index for each in rebuilt):
+    if any(files.node_of(each) == row.index for each in rebuilt):
         return True
     return is_damaged(row) or member_keeps_exiting(observed, row)
 
