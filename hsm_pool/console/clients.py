@@ -13,8 +13,8 @@ from typing import Final
 from hsm_pool.cli.common.input_files import read_token
 from hsm_pool.client.connection import Connection, load_running
 from hsm_pool.client.pool import Pool
+from hsm_pool.common.audit.audit_record import TOKEN_PREFIX
 from hsm_pool.console.own_reads import ConsolePool, OwnReads
-from hsm_pool.console.principals import TOKEN_PREFIX
 from hsm_pool.errors import PermissionDenied
 from hsm_pool.limits import TOKEN_BYTES_MAX
 
@@ -105,6 +105,9 @@ class Clients:
         """
         return "OBJECT-ID" if self.token_file else f"client/{self._client or default}"
 
+    def read_token(self) -> str | None:
+        return read_token(self.token_file, TOKEN_BYTES_MAX) if self.token_file else None
+
     def connection(self) -> Connection:
         """Read the pool's connection file. Raise NoConnection if the pool is not running."""
         return load_running(self.data_directory)
@@ -124,7 +127,7 @@ class Clients:
                 self._replace()
                 self._opened_for = current
             if key not in self._pools:
-                token = read_token(self.token_file, TOKEN_BYTES_MAX) if self.token_file else None
+                token = self.read_token()
                 caller = f"client/{key[0]}" if token is None else token_caller(token)
                 self._pools[key] = ConsolePool(
                     connection, key[0], self.own_reads, caller, token=token, timeout_seconds=timeout_seconds
@@ -133,10 +136,7 @@ class Clients:
 
     def connect_to(self, region: Path) -> Pool:
         """Return a new client of the other region, which the caller must close."""
-        token = None
-        if self.token_file:
-            token = read_token(self.token_file, TOKEN_BYTES_MAX)
-        return Pool.connect(region, self._client or ADMINISTRATOR, token=token)
+        return Pool.connect(region, self._client or ADMINISTRATOR, token=self.read_token())
 
     def options(self, words: Sequence[str], *, own_identity: bool = True) -> list[str]:
         """Return the options that select the pool and, with ``own_identity``, the identity of the console."""

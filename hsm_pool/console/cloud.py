@@ -9,14 +9,12 @@ from http import HTTPStatus
 from itertools import islice
 from typing import Final
 
-from hsm_pool.cli.common.input_files import read_token
 from hsm_pool.client import tokens
 from hsm_pool.client.connection import GatewayConnection
 from hsm_pool.cloud.client import CloudClient, CloudError, Document, sign_in
 from hsm_pool.common.azure import azure_hosts
 from hsm_pool.console.clients import ADMINISTRATOR, Clients, token_caller
 from hsm_pool.errors import PermissionDenied
-from hsm_pool.limits import TOKEN_BYTES_MAX
 
 ITEMS_MAX: Final = 2_000
 """The number of items that the console reads from one list."""
@@ -74,8 +72,8 @@ class Cloud:
     @cached_property
     def _token(self) -> str:
         gateway = self._gateway
-        if self._clients.token_file:
-            return read_token(self._clients.token_file, TOKEN_BYTES_MAX)
+        if (token := self._clients.read_token()) is not None:
+            return token
         self._clients.require_administrator()
         try:
             credentials = tokens.principal_credentials(self._clients.connection(), ADMINISTRATOR)

@@ -10,7 +10,7 @@ import math
 import threading
 import time
 from collections import defaultdict, deque
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 from datetime import datetime
 from typing import Any, Final, TypeVar
@@ -31,21 +31,20 @@ _AUDIT_NAMES: Final = {method.rpartition("/")[2]: rule.audit_name for method, ru
 class OwnReads:
     """The start and end times of the console's recent reads, in Unix seconds. Thread-safe."""
 
-    def __init__(self, clock: Callable[[], float] = time.time) -> None:
-        self._clock = clock
+    def __init__(self) -> None:
         self._lock = threading.Lock()
         self._spans: dict[tuple[str, str], deque[list[float]]] = defaultdict(lambda: deque(maxlen=_READS_MAX))
 
     @contextmanager
     def in_progress(self, caller: str, operation: str) -> Iterator[None]:
         """Note that the console sends ``operation`` as ``caller`` (client/NAME or token/ID) in this block."""
-        span = [self._clock() - 0.001, math.inf]  # a record's time is rounded down to milliseconds
+        span = [time.time() - 0.001, math.inf]  # a record's time is rounded down to milliseconds
         with self._lock:
             self._spans[caller, operation].appendleft(span)
         try:
             yield
         finally:
-            span[1] = self._clock()
+            span[1] = time.time()
 
     def includes(self, record: AuditRecord) -> bool:
         """Return whether an audit record has the caller, operation and time of one of the console's reads."""

@@ -4,13 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import cache
-from typing import Final
 
+from hsm_pool.common.audit.audit_record import TOKEN_PREFIX
 from hsm_pool.common.guids import GUID
 from hsm_pool.data_directory.development_client import PRINCIPAL_NAME
 from hsm_pool.errors import InvalidField
-
-TOKEN_PREFIX: Final = "token/"  # noqa: S105 - how the audit log marks a caller with a bearer token
 
 
 class Principals:

@@ -6,12 +6,10 @@ from typing import Final
 
 from starlette.responses import Response
 
-from hsm_pool.cli.common.input_files import read_token
 from hsm_pool.console.clients import ADMINISTRATOR
 from hsm_pool.console.forms import Action
 from hsm_pool.console.visit import Page, Visit
 from hsm_pool.errors import InvalidField
-from hsm_pool.limits import TOKEN_BYTES_MAX
 from hsm_pool.partition.audit.query import normalize_time
 from hsm_pool.tools.access_report import formats, report, sources
 
@@ -47,7 +45,7 @@ def _create(visit: Visit, principal: str, since: str) -> report.Report:
     except ValueError:
         raise InvalidField("from must be ISO 8601 in UTC, such as 2026-01-31T12:00", field="from") from None
     clients = visit.clients
-    token = read_token(clients.token_file, TOKEN_BYTES_MAX) if clients.token_file else None
+    token = clients.read_token()
     client = ADMINISTRATOR if token else clients.principal(ADMINISTRATOR).removeprefix("client/")
     return sources.create(visit.pool(ADMINISTRATOR, _CALL_SECONDS), selection, client=client, token=token)
 

@@ -13,13 +13,12 @@ from hsm_pool.cli.audit.audit_commands import Entry, full_identity
 from hsm_pool.client import audit_calls
 from hsm_pool.client.audit_records import damage_message
 from hsm_pool.client.pool import Pool
-from hsm_pool.common.audit.audit_record import AuditRecord
+from hsm_pool.common.audit.audit_record import TOKEN_PREFIX, AuditRecord
 from hsm_pool.console import permissions
 from hsm_pool.console.assignments import Assignments, Finding
 from hsm_pool.console.audit_feed import WINDOWS, Filter
 from hsm_pool.console.clients import ADMINISTRATOR
 from hsm_pool.console.forms import Action, Done, Form, Values
-from hsm_pool.console.principals import TOKEN_PREFIX
 from hsm_pool.console.visit import Page, Visit
 from hsm_pool.errors import AuditRecordNotFound, InvalidField, MHSMError
 from hsm_pool.limits import PARTITIONS
