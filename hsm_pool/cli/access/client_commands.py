@@ -35,8 +35,7 @@ def create(name: str, data_dir: Path, as_json: bool) -> None:
     pool_id = pool_settings(data_dir)["pool_id"]
     base = data_dir / "clients" / name
     certificate_file, key_file = base.with_suffix(".crt"), base.with_suffix(".key")
-    for path in (certificate_file, key_file):
-        refuse_existing(path)
+    refuse_existing(certificate_file, key_file)
     ca = Authority.read(data_dir / "pki/client-ca.crt")
     certificate, key = ca.issue(f"spiffe://{pool_id}/client/{name}", validity=SHORT_VALIDITY)
     write_new(key_file, key)

@@ -10,13 +10,12 @@ import click
 
 from hsm_pool.cli.common.exit_codes import Failure
 from hsm_pool.cli.common.files import refuse_existing, write_new
-from hsm_pool.cli.common.input_files import errors_for_file, read_token, read_value
+from hsm_pool.cli.common.input_files import errors_for_file, read_value
 from hsm_pool.cli.common.lazy import LazyGroup
 from hsm_pool.cli.common.options import EXISTING_FILE, CommonOptions, as_administrator
 from hsm_pool.cli.common.progress import progress_bars
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.client.connection import Connection
-from hsm_pool.limits import TOKEN_BYTES_MAX
 from hsm_pool.partition.audit.query import normalize_time
 from hsm_pool.tools.access_report import formats, sources
 from hsm_pool.tools.access_report.report import (
@@ -141,7 +140,7 @@ def report_command(
     if until and until <= since:
         raise click.UsageError("--until must be later than --from")
     delivery = Delivery(output, saved)
-    token = read_token(common.token_file, TOKEN_BYTES_MAX) if common.token_file else None
+    token = common.read_token()
     selection = sources.Selection(since, until, principals)
     with common.connect_to(common.data_dir) as pool, progress_bars(as_json=common.as_json) as progress:
         report = sources.create(

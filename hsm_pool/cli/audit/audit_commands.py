@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import shlex
 import tempfile
 import time
 from collections import Counter
@@ -39,6 +38,7 @@ from hsm_pool.cli.common.options import (
     partition_option,
 )
 from hsm_pool.cli.common.output import format_count
+from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.common.terminal import echo, warn
 from hsm_pool.client import audit_calls
 from hsm_pool.client.audit_calls import EXPORT_FILE, ROOT_FILE, partition_directory
@@ -255,7 +255,7 @@ def export(output: Path, common: CommonOptions) -> None:
         {"output": str(output), "partitions": partitions, "missing_partitions": missing, "bytes": size_bytes},
         text=f"the logs of {format_count(len(partitions), 'partition')} are in {output} "
         f"({size_bytes:,} bytes)",
-        next_steps=f"mhsm audit verify {shlex.quote(str(output))}",
+        next_steps=f"mhsm audit verify {quote(output)}",
     )
 
 
@@ -469,9 +469,8 @@ def _report(
     unknown = " ".join(f"--known-lost {log_id}" for log_id in ids)
     hints = [f"if you know why a log is gone: {unknown}"] if unknown else []
     hints += [f"if {name} is newer than these logs, take a newer export" for name in newer]
-    count = len(result.findings)
     fail(
-        f"the audit logs do not verify: {count} finding{'s' if count > 1 else ''}",
+        f"the audit logs do not verify: {format_count(len(result.findings), 'finding')}",
         "\n".join(hints),
         exit_code=VERIFICATION,
     )

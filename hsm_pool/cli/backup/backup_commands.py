@@ -14,6 +14,7 @@ from hsm_pool.cli.common.exit_codes import INTERRUPTED, Failure, fail
 from hsm_pool.cli.common.files import reject_stdout
 from hsm_pool.cli.common.lazy import LazyGroup
 from hsm_pool.cli.common.options import (
+    EXISTING_FILE,
     CommonOptions,
     as_administrator,
     partition_option,
@@ -99,7 +100,7 @@ def create(output: str, partition: int | None, common: CommonOptions) -> None:
 @click.option(
     "--security-domain",
     "domain_file",
-    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    type=EXISTING_FILE,
     help="The security-domain file that a recovery would use; by default the one in force.",
 )
 @as_administrator

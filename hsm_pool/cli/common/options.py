@@ -110,6 +110,9 @@ class CommonOptions:
     client: str = "administrator"
     """The value of --as. A command without that option runs as the administrator."""
 
+    def read_token(self) -> str | None:
+        return read_token(self.token_file, TOKEN_BYTES_MAX) if self.token_file else None
+
     def connect(self) -> Pool:
         """Connect to the selected pool, with --token-file if given, otherwise with a client certificate."""
         from hsm_pool.client import region_files
@@ -124,8 +127,7 @@ class CommonOptions:
         """Connect even if the region is stopped, for commands that start it or skip it."""
         from hsm_pool.client.pool import Pool
 
-        token = read_token(self.token_file, TOKEN_BYTES_MAX) if self.token_file else None
-        return Pool.connect(directory, self.client, token=token, timeout_seconds=self.timeout)
+        return Pool.connect(directory, self.client, token=self.read_token(), timeout_seconds=self.timeout)
 
     def report(self, value: dict[str, Any], *, text: str | Sequence[str], next_steps: str = "") -> None:
         report(value, as_json=self.as_json, text=text, next_steps=next_steps)

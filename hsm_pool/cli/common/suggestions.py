@@ -67,7 +67,7 @@ def given_data_directory() -> str:
     context = click.get_current_context(silent=True)
     if not context or context.get_parameter_source("data_dir") is not ParameterSource.COMMANDLINE:
         return ""
-    return f" --data-dir {shlex.quote(str(context.params['data_dir']))}"
+    return f" --data-dir {quote(context.params['data_dir'])}"
 
 
 def _escape_newlines_of_arguments(next_steps: str) -> str:
@@ -100,7 +100,7 @@ def command_line_with(changed: str) -> str:
             words.append(parameter.secondary_opts[0] if parameter.secondary_opts and not value else option)
         else:
             values = value if isinstance(value, tuple) else (value,)
-            words += [f"{option} {shlex.quote(str(item))}" for item in values]
+            words += [f"{option} {quote(item)}" for item in values]
     return " ".join((*words, changed))
 
 
@@ -109,7 +109,7 @@ def _add_pool_options(line: str) -> str:
     if not context or not COMMAND.match(line) or line.endswith("--help"):
         return line
     options = "".join(
-        f" {option} {shlex.quote(str(context.params[name]))}"
+        f" {option} {quote(context.params[name])}"
         for name, option in (("vault", "--vault"), ("data_dir", "--data-dir"), ("client", "--as"))
         if option not in line.split()
         and (context.get_parameter_source(name) is ParameterSource.COMMANDLINE or _is_vault(context, name))

@@ -371,13 +371,11 @@ def list_deleted(vault: str, common: CommonOptions) -> None:
     """List soft-deleted keys."""
     with common.connect() as pool:
         deleted_keys = list(pool.list_deleted_keys(vault=vault))
-    if common.as_json:
-        click.echo(json.dumps({"deleted_keys": [as_dict(deleted) for deleted in deleted_keys]}))
-        return
-    if not deleted_keys:
-        echo("no key is soft-deleted")
-    for deleted in deleted_keys:
-        echo(f"{deleted.key.name}  purged at {deleted.scheduled_purge_time.ToJsonString()}")
+    lines = [
+        f"{each.key.name}  purged at {each.scheduled_purge_time.ToJsonString()}" for each in deleted_keys
+    ]
+    document = {"deleted_keys": [as_dict(each) for each in deleted_keys]}
+    common.report(document, text=lines or "no key is soft-deleted")
 
 
 @key.command()

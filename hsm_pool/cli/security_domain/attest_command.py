@@ -59,7 +59,8 @@ def attest(
         raise click.UsageError("--verify needs --nonce and cannot be combined with --output or --partition")
     refuse_existing(output)
     nonce = _nonce(nonce_text)
-    outages = Outages(index for index in range(PARTITIONS) if partition in {None, index})
+    selected = [index for index in range(PARTITIONS) if partition in {None, index}]
+    outages = Outages(selected)
     if evidence_file:
         by_partition = _read(evidence_file)
         for index in sorted(set(range(PARTITIONS)) - set(by_partition)):
@@ -83,11 +84,7 @@ def attest(
     common.report(
         {
             "verified": not outages.errors,
-            "missing_partitions": [
-                index
-                for index in range(PARTITIONS)
-                if partition in {None, index} and index not in by_partition
-            ],
+            "missing_partitions": [index for index in selected if index not in by_partition],
             "nonce": nonce.hex(),
             "root_words": anchors.words,
             "partitions": [

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import shlex
 import uuid
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
@@ -19,6 +18,7 @@ from hsm_pool.cli.common.input_files import errors_for_file, read_json
 from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, CommonOptions, common_options, json_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
+from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.common.terminal import echo, warn
 from hsm_pool.cli.security_domain.attempts import (
     azure_output_option,
@@ -447,7 +447,7 @@ def require_no_ceremony(pool: Pool, partitions: Iterable[int]) -> None:
 
 def _restore_blob(attempt: Path) -> str:
     return (
-        f"mhsm security-domain restore-blob --attempt {shlex.quote(str(attempt))} "
+        f"mhsm security-domain restore-blob --attempt {quote(attempt)} "
         "--azure-file AZURE-DOMAIN.json --officer OFFICER-1.crt OFFICER-1.key "
         "--officer OFFICER-2.crt OFFICER-2.key --output blob.json"
     )

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from hsm_pool.cli.common.exit_codes import LOCKED, fail
+from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.common.terminal import warn
 from hsm_pool.client.waiting import attempts
 from hsm_pool.errors import MHSMError
@@ -58,8 +58,8 @@ def submit_share(
     attempt: Path | str = ATTEMPT_FILE, domain_file: Path | str = DOMAIN_FILE, key: Path | str = OFFICER_KEY
 ) -> str:
     return (
-        f"mhsm security-domain submit-share --attempt {shlex.quote(str(attempt))} "
-        f"--security-domain {shlex.quote(str(domain_file))} --officer-key {shlex.quote(str(key))}"
+        f"mhsm security-domain submit-share --attempt {quote(attempt)} "
+        f"--security-domain {quote(domain_file)} --officer-key {quote(key)}"
     )
 
 
@@ -72,8 +72,7 @@ def officer_key(certificates: Sequence[Path]) -> Path | str:
 def download_command(certificates: Iterable[Path], required: int) -> str:
     return (
         f"mhsm security-domain download --required {required} --output security-domain.json "
-        "--attempt-output activation.json "
-        + " ".join(f"--officer {shlex.quote(str(path))}" for path in certificates)
+        "--attempt-output activation.json " + " ".join(f"--officer {quote(path)}" for path in certificates)
     )
 
 

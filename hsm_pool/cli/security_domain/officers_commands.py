@@ -44,8 +44,8 @@ def create(count: int, output_dir: Path, as_json: bool) -> None:
         (output_dir / f"officer-{index}.crt", output_dir / f"officer-{index}.key")
         for index in range(1, count + 1)
     ]
-    for path in [path for pair in targets for path in pair]:
-        refuse_existing(path)
+    for pair in targets:
+        refuse_existing(*pair)
     if not (output_dir / ".gitignore").exists():
         write_new(output_dir / ".gitignore", _IGNORED_BY_GIT, 0o644)
     created: list[dict[str, str]] = []

@@ -5,7 +5,6 @@ In that procedure, a quorum of officers' private keys is used on a single workst
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Generator
 from contextlib import closing
 from functools import partial
@@ -234,6 +233,6 @@ def _reject_native_file(path: Path, content: bytes, partition: int) -> None:
         f"{path} is a security-domain file in the simulator's own format, which needs no restore blob",
         "start the recovery again with this file; then a quorum of officers submit their shares\n"
         f"mhsm security-domain cancel --partition {partition}\n"
-        f"mhsm security-domain init-recovery --security-domain {shlex.quote(str(path))} "
+        f"mhsm security-domain init-recovery --security-domain {quote(path)} "
         f"--output new-attempt.json\n{submit_share(Path('new-attempt.json'), path)}",
     )

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -182,7 +181,7 @@ def submit_share(
         next_steps = ceremony_progress.submit_share(attempt_file, domain_file or "")
         next_steps += " --officer-certificate OFFICER.crt" if certificate_file else ""
         for option, root in (("--platform-root", trust.platform_root), ("--owner-root", trust.owner_root)):
-            next_steps += f" {option} {shlex.quote(str(root))}" if root else ""
+            next_steps += f" {option} {quote(root)}" if root else ""
     _report_progress(ceremony, common.as_json, next_steps)
 
 

@@ -191,8 +191,7 @@ def new_repository(output: Path, keys_output: Path, as_json: bool) -> None:
     """
     from hsm_pool.tools.firmware_repository import Repository, generate_keys
 
-    refuse_existing(output)
-    refuse_existing(keys_output)
+    refuse_existing(output, keys_output)
     keys_output.mkdir(mode=0o700)
     generate_keys(keys_output)
     Repository.create(output, keys_output)

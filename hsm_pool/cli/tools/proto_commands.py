@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-import shlex
 from pathlib import Path
 
 import click
 
 from hsm_pool.cli.common.exit_codes import fail
-from hsm_pool.cli.common.files import reject_stdout, write_new
+from hsm_pool.cli.common.files import write_new
 from hsm_pool.cli.common.lazy import LazyGroup
-from hsm_pool.cli.common.options import json_option
+from hsm_pool.cli.common.options import json_option, output_directory_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
+from hsm_pool.cli.common.suggestions import quote
 
 
 @click.group("proto", cls=LazyGroup)
@@ -21,11 +21,9 @@ def proto_group() -> None:
 
 
 @proto_group.command("export", short_help="Write the .proto files; no pool needs to run.")
-@click.option(
+@output_directory_option(
     "--output-dir",
     type=click.Path(file_okay=False, path_type=Path),
-    callback=reject_stdout,
-    required=True,
     help="Directory for the files, created if necessary. Use it as protoc's import path.",
 )
 @json_option
@@ -50,5 +48,5 @@ def export(output_dir: Path, as_json: bool) -> None:
         {"output_dir": str(output_dir), "files": own, "imports": [n for n in sources if n not in own]},
         as_json=as_json,
         text=f"wrote {len(sources)} .proto files to {output_dir}",
-        next_steps=f"protoc -I {shlex.quote(str(output_dir))} --go_out=. mhsm/keys/v1/keys.proto",
+        next_steps=f"protoc -I {quote(output_dir)} --go_out=. mhsm/keys/v1/keys.proto",
     )

@@ -150,12 +150,7 @@ def update(
     common: CommonOptions,
 ) -> None:
     """Update a vault's access settings. Omitted settings are unchanged."""
-    changes = (
-        access_policies is not None,
-        purge_protection,
-        allow_all_networks,
-    )
-    if not networks and not any(changes):
+    if access_policies is None and not (networks or purge_protection or allow_all_networks):
         raise click.UsageError("nothing to change: give at least one option")
     with common.connect() as pool:
         changed = pool.update_vault(
