@@ -120,17 +120,17 @@ def is_secure(value: Any) -> bool:
     return any(map(is_secure, value)) if isinstance(value, list | tuple) else isinstance(value, Secure)
 
 
-def redact(value: Any, replacement: Any = REDACTED) -> Any:
+def redact(value: Any) -> Any:
     """Return a copy without secrets. An object with a secret field name is replaced as a whole."""
     if isinstance(value, dict):
         if any(map(is_secure, value)):
-            return replacement
-        return {name: redact(item, replacement) for name, item in value.items()}
+            return REDACTED
+        return {name: redact(item) for name, item in value.items()}
     if isinstance(value, list):
-        return [redact(item, replacement) for item in value]
+        return [redact(item) for item in value]
     if isinstance(value, Placeholder):
-        return redact(value.guess, replacement)
-    return replacement if isinstance(value, Secure) else value
+        return redact(value.guess)
+    return REDACTED if isinstance(value, Secure) else value
 
 
 def reveal(value: Any) -> Any:

@@ -51,8 +51,6 @@ class Caller:
     is_owner: bool = False
     name: str = ""
     """The name from which its object id is derived, as for ``mhsm run --as``; otherwise ""."""
-    tenant_id: str = ""
-    """The tenant to which it signed in."""
 
     @property
     def is_named(self) -> bool:
@@ -209,7 +207,7 @@ class Principals:
         if "app_displayname" not in claims:
             return None
         name = claims["app_displayname"] if self.object_id(claims["app_displayname"]) == claims["oid"] else ""
-        return Caller(claims["oid"], name in OWNERS, name, claims["tid"])
+        return Caller(claims["oid"], name in OWNERS, name)
 
     def _group_claims(self, object_id: str) -> dict[str, Any]:
         groups = self.microsoft.groups(object_id)

@@ -154,7 +154,7 @@ class Cloud:
     def call(self, method, path, body=None, caller="development"):
         target = path + ("&" if "?" in path else "?") + "api-version=2023-07-01"
         if isinstance(caller, str):
-            caller = Caller(ADMIN, caller in OWNERS, caller, TENANT)
+            caller = Caller(ADMIN, caller in OWNERS, caller)
         try:
             return self.manager.handle(Request(method, target, {}, json.dumps(body).encode()), caller)
         except ApiError as error:
