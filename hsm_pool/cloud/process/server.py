@@ -54,6 +54,7 @@ from hsm_pool.cloud.process.api import RUN_PATHS, CloudApi, CloudHandler
 from hsm_pool.cloud.process.attestation_authority import AttestationAuthority
 from hsm_pool.cloud.process.backup_courier import DOWNLOADS, BackupCourier, JobOverlaps, Outcome, TooManyJobs
 from hsm_pool.cloud.process.persistent_connections import PersistentHandler, PersistentServer
+from hsm_pool.cloud.sign_in.entra import ASSERTION_TYPE
 from hsm_pool.common import logs
 from hsm_pool.common import settings as settings_module
 from hsm_pool.common.azure import azure_hosts, development_authority
@@ -81,7 +82,6 @@ _LIFETIME_PATH = "/token-lifetime"
 _GRANT_PATH = re.compile(r"(/[A-Za-z0-9.-]{1,64}){1,2}/oauth2(/v2\.0)?/token/?")
 _FORWARDED_HOST = re.compile(r"127\.0\.0\.1:[0-9]{1,5}")
 """A client that uses a forwarded port, such as a container's, must find the token endpoint on that port."""
-_ASSERTION_TYPE = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer"
 _STORAGE = "https://storage.azure.com"
 _MANAGED_IDENTITY = "managed-identity"
 _RESOURCE_LENGTH_MAX = 512
@@ -419,7 +419,7 @@ class _Handler(PersistentHandler):
             if form["grant_type"] != ["client_credentials"]:
                 raise ValueError
             if "client_assertion" in form:
-                if form["client_assertion_type"] != [_ASSERTION_TYPE]:
+                if form["client_assertion_type"] != [ASSERTION_TYPE]:
                     raise ValueError
                 (assertion,), (client_id,) = form["client_assertion"], form["client_id"]
                 response = self.server.issuer.token_for(assertion, client_id, _resource_of(form))

@@ -20,7 +20,7 @@ from hsm_pool.common.azure import azure_hosts
 from hsm_pool.common.files.atomic_write import write_atomically
 from hsm_pool.common.process import interpreter
 from hsm_pool.data_directory import hsm_routes
-from hsm_pool.data_directory.cloud_settings import BLOB_DOMAIN, PROBE_DOMAINS
+from hsm_pool.data_directory.cloud_settings import BLOB_DOMAIN, LOOPBACK, PROBE_DOMAINS
 
 # Clients read this part of the table too, and cannot import this package.
 DIRECTORY: Final = hsm_routes.DIRECTORY
@@ -37,7 +37,6 @@ ERROR_PREFIX: Final = "mhsm gateway: "
 MANAGED_IDENTITY_PATH: Final = "/msi/token"
 _HTTPS_PORT: Final = 443
 AZ_UPDATE_HOST: Final = "azcliprod.blob.core.windows.net"
-_LOOPBACK: Final = "127.0.0.1"
 _OTHER_AZURE_DOMAINS: Final = {
     azure_hosts.VAULT_DOMAIN: ("vault.usgovcloudapi.net", "vault.azure.cn", "vault.microsoftazure.de"),
     azure_hosts.HSM_DOMAIN: (
@@ -125,7 +124,7 @@ class Routes:
         if azure_hosts.is_simulated(host):
             if port != _HTTPS_PORT:
                 raise Rejected(f"Azure's host names are served on port {_HTTPS_PORT} only")
-            return _LOOPBACK, self._local_port(host)
+            return LOOPBACK, self._local_port(host)
         if not exposed and is_allowed(host, port, (*self.allowed_hosts, *also_allowed)):
             return host, port
         raise Rejected(reason_not_allowed(host, exposed=exposed))

@@ -26,7 +26,7 @@ REQUIRED_METADATA: Final = {
 }
 """The fields, other than URLs, that OpenID Connect Discovery requires of every provider."""
 _LOGIN: Final = f"https://{azure_hosts.LOGIN}"
-_ASSERTION_TYPE: Final = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer"
+ASSERTION_TYPE: Final = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer"
 _NO_USERS: Final = (
     "Interactive sign-in is not simulated. mhsm run has already signed az in, so omit az login, "
     "or use az login --service-principal."
@@ -106,7 +106,7 @@ class Entra:
 
     def _authenticate(self, request: Request, form: dict[str, str]) -> Principal:
         client_id, secret = _basic_credentials(request) or (form.get("client_id"), form.get("client_secret"))
-        if form.get("client_assertion_type") == _ASSERTION_TYPE:
+        if form.get("client_assertion_type") == ASSERTION_TYPE:
             assertion = form.get("client_assertion", "")
             if self._hooks and (selected := self._hooks.select(client_id or "", assertion)):
                 return selected

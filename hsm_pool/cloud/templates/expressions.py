@@ -12,7 +12,8 @@ from hsm_pool.cloud.templates.errors import TemplateError
 from hsm_pool.cloud.templates.functions import FUNCTIONS
 from hsm_pool.cloud.templates.signatures import Function
 from hsm_pool.cloud.templates.syntax import FunctionCall, Index, Node, is_expression, parse
-from hsm_pool.cloud.templates.values import Placeholder, field, is_secure, kind, redact
+from hsm_pool.cloud.templates.type_checks import join
+from hsm_pool.cloud.templates.values import Placeholder, field, is_secure, kind
 
 _MISSING = object()
 _PARSING_STEPS = 8
@@ -71,9 +72,7 @@ class _Evaluator:
     def _object(self, fields: dict[str, Any], place: str) -> dict[str, Any]:
         result = {}
         for key, item in fields.items():
-            inner = redact(key)[:100]
-            if place:
-                inner = f"{place}.{inner}"
+            inner = join(place, key)
             name = self.value(key, inner) if key.startswith("[") else key
             if not isinstance(name, str):
                 raise TemplateError(f"a field name must be a string, got {kind(name)}", inner)

@@ -42,6 +42,7 @@ from hsm_pool.cloud.templates.scopes import Context
 from hsm_pool.cloud.templates.template import Pending, has_unknown
 from hsm_pool.cloud.templates.type_checks import expect, part
 from hsm_pool.cloud.templates.values import is_secure, redact
+from hsm_pool.common.azure import arm_json
 from hsm_pool.common.azure.resource_ids import GROUP_TYPE, SUBSCRIPTION_TYPE, ResourceId
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.errors import InvalidField
@@ -430,7 +431,7 @@ def _checked_fields(target: ResourceId, body: Document) -> Document:
     ):
         rule = f"at most {_NAME_LENGTH_MAX} letters, digits, hyphens, underscores, periods and parentheses"
         raise TemplateError(f"a deployment's name must have {rule}", code="InvalidDeployment")
-    given = JsonFields({name.lower(): item for name, item in body.items() if item is not None})
+    given = arm_json.lowercase(JsonFields(body))
     try:
         fields: Document = {} if target.group else {"location": location_of(given)}
         return fields | ({"tags": tags} if (tags := tags_of(given, {})) else {})

@@ -12,6 +12,7 @@ from operator import contains, eq, ge, gt, le, lt
 from typing import Any, Final, NamedTuple
 
 from hsm_pool.cloud.documents import Document
+from hsm_pool.common.azure.arm_json import field_at
 from hsm_pool.common.azure.request_schema import Schema
 from hsm_pool.common.json_fields import JsonFields
 
@@ -101,7 +102,7 @@ def parse(event_filter: JsonFields) -> list[Document]:
 
 def matches(advanced_filter: Document, event: Document, *, on_arrays: bool) -> bool:
     operator = _OPERATORS[advanced_filter["operatorType"]]
-    value = _look_up(event, advanced_filter["key"])
+    value = field_at(event, *advanced_filter["key"].split("."))
     if value is None:
         return operator.matches_missing
     is_match = operator.operand is None or any(
@@ -134,14 +135,6 @@ def _parse_filter(fields: JsonFields) -> Document:
 
 def _operands(advanced_filter: Document) -> Any:
     return [advanced_filter["value"]] if "value" in advanced_filter else advanced_filter.get("values", [])
-
-
-def _look_up(value: object, key: str) -> object:
-    for segment in key.lower().split("."):
-        if not isinstance(value, dict):
-            return None
-        value = next((item for name, item in value.items() if name.lower() == segment), None)
-    return value
 
 
 def _fold_case(value: object) -> object:
