@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
-from functools import cached_property, partial
+from functools import cached_property
 from http import HTTPStatus
 from typing import Final
 
@@ -82,8 +82,7 @@ class AppReferences:
         """Return ``kind`` with handlers that check a container app before they write it."""
         if kind.name.lower() not in app_rules.CONTAINER_TYPES:
             return kind
-        assert kind.put and kind.patch
-        return replace(kind, put=partial(self._write, kind.put), patch=partial(self._write, kind.patch))
+        return kind.wrap_writes(self._write)
 
     def _write(self, handle: Handler, call: ArmCall) -> Response:
         app = self._requested_app(call)

@@ -9,13 +9,7 @@ from typing import Final, Protocol
 
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError, Response
-from hsm_pool.cloud.resource_manager.provider import (
-    ArmCall,
-    Handler,
-    ResourceType,
-    group_not_found,
-    not_found,
-)
+from hsm_pool.cloud.resource_manager.provider import ArmCall, Handler, ResourceType, not_found
 from hsm_pool.cloud.resource_manager.recorded_types import with_computed
 from hsm_pool.cloud.resource_manager.root_keys import KeyChoice, RootKey, RootKeys, Service
 from hsm_pool.cloud.resource_manager.stored import NO_EFFECT_HEADER, StoredResources, returned_fields
@@ -72,8 +66,7 @@ class EncryptedResources:
         """Return a type that stores any body, and reports the restrictions that have no effect."""
         stored = StoredResources(self.documents, build, None, aliases, public_fields)
         kind = self.identities.add_to(stored.type(name))
-        report = partial(self._report, restrictions)
-        return replace(kind, put=partial(report, kind.put), patch=partial(report, kind.patch))
+        return kind.wrap_writes(partial(self._report, restrictions))
 
     def with_key(self, kind: ResourceType, encryption: Encryption) -> ResourceType:
         """Return a type whose writes set up the key, and whose responses show its state."""
@@ -83,8 +76,7 @@ class EncryptedResources:
                 encryption.show(resource["properties"], state)
             return resource
 
-        write = partial(self._write, encryption)
-        return with_view(replace(kind, put=partial(write, kind.put), patch=partial(write, kind.patch)), show)
+        return with_view(kind.wrap_writes(partial(self._write, encryption)), show)
 
     def state(self, resource: ResourceId, encryption: Encryption) -> RootKey | None:
         """Check a resource's customer-managed key. Return None if it has none."""
@@ -108,14 +100,13 @@ class EncryptedResources:
         if self._choice(resource, encryption) != choice:
             raise ApiError(409, "Conflict", "Another request changed the resource's key or identity.")
 
-    def _write(self, encryption: Encryption, handle: Handler | None, call: ArmCall) -> Response:
+    def _write(self, encryption: Encryption, handle: Handler, call: ArmCall) -> Response:
         """Write a resource. If its key changes, store the resource and its wrapped root key atomically.
 
         The key is known only after ``handle`` has merged the body and resolved the identity, but the vault
         must not be called in a transaction. Such a write is therefore rolled back, and repeated on the
         current documents after the vault has responded.
         """
-        assert handle
         with self.documents.transaction():
             before = self._choice(call.id, encryption)
             response = handle(call)
@@ -133,8 +124,7 @@ class EncryptedResources:
             self.root_keys.save(call.id, root_key)
         return response
 
-    def _report(self, restrictions: Restrictions, handle: Handler | None, call: ArmCall) -> Response:
-        assert handle
+    def _report(self, restrictions: Restrictions, handle: Handler, call: ArmCall) -> Response:
         response = handle(call)
         given = folded(JsonFields(call.request.json()), "properties")
         ignored = [name for name, harmless in restrictions.items() if _restricts(given, name, harmless)]
@@ -154,19 +144,17 @@ def with_view(kind: ResourceType, view: Callable[[ArmCall, Document], Document])
     def get(call: ArmCall) -> Response:
         if resource := find(call):
             return Response(200, view(call, resource))
-        has_group = not call.id.group or call.engine.find(call.to(ResourceId(call.id.pairs[:2])))
-        raise not_found(call.id) if has_group else group_not_found(call.id)
+        call.require_group()
+        raise not_found(call.id)
 
     def write(handle: Handler, call: ArmCall) -> Response:
         response = handle(call)
         return replace(response, value=view(call, response.result()))
 
     return replace(
-        kind,
+        kind.wrap_writes(write),
         get=get,
         list=lambda call: [view(call, resource) for resource in list_all(call)],
-        put=kind.put and partial(write, kind.put),
-        patch=kind.patch and partial(write, kind.patch),
     )
 
 

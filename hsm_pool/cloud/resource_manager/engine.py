@@ -23,7 +23,6 @@ from hsm_pool.cloud.resource_manager.provider import (
     Handler,
     Provider,
     ResourceType,
-    group_not_found,
     not_found,
 )
 from hsm_pool.cloud.resource_manager.scope_guard import ScopeGuard
@@ -179,11 +178,11 @@ class Engine:
         if not is_list and not _is_allowed(call, kind, _VERBS[method]):
             raise call.permissions.denial(f"{call.id.type}/{_VERBS[method]}", call.id)
         if method == "PUT" and call.id.parent.type == GROUP_TYPE:
-            self._require_group(call)
+            call.require_group()
         if located is None and method != "DELETE":
             if is_list and not _is_allowed(call, kind, "read"):
                 raise call.permissions.denial(f"{call.id.type}/read", call.id)
-            self._require_group(call)
+            call.require_group()
             code = "ResourceNotFound" if method == "GET" else "ParentResourceNotFound"
             raise not_found(call.id.root or call.id, code)
         return call
@@ -191,7 +190,7 @@ class Engine:
     def _check_forwarded(self, call: ArmCall, method: str) -> ResourceId:
         """Check the group of a request that a pool authorizes, and return the id to which locks apply."""
         if method == "PUT":
-            self._require_group(call)
+            call.require_group()
         deletes_root = method == "DELETE" and call.id == call.id.root
         if method != "GET" and (self._locks.exist() or (deletes_root and self._documents.kinds())):
             return self._locate(call) or call.id
@@ -213,14 +212,10 @@ class Engine:
             return call.id
         return ResourceId((subscription, ("resourceGroups", group), *rest))
 
-    def _require_group(self, call: ArmCall) -> None:
-        if call.id.group and not self.find(call.to(ResourceId(call.id.pairs[:2]))):
-            raise group_not_found(call.id)
-
     def _get(self, call: ArmCall) -> Response:
         resource = self.find(call)
         if resource is None:
-            self._require_group(call)
+            call.require_group()
             raise not_found(call.id)
         checks_existence = call.request.method == "HEAD" and call.id.type == GROUP_TYPE
         return Response(204) if checks_existence else Response(200, resource)
@@ -234,7 +229,7 @@ class Engine:
             if not items and call.id.group:
                 raise call.permissions.denial(f"{call.id.type}/read", call.id.parent)
         if not items and call.id.parent.type == GROUP_TYPE:
-            self._require_group(call)
+            call.require_group()
         return lists.page(call, items, kind.filter_fields)
 
 

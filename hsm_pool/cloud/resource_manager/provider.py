@@ -10,6 +10,7 @@ import json
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum, auto
+from functools import partial
 from typing import Any, Final, Protocol
 from urllib.parse import urlencode
 
@@ -72,6 +73,11 @@ class ArmCall:
         )
         return replace(self, request=request, id=target, permissions=self.permissions.for_next_request())
 
+    def require_group(self) -> None:
+        """Raise ApiError if the request names a resource group that does not exist."""
+        if self.id.group and not self.engine.find(self.to(ResourceId(self.id.pairs[:2]))):
+            raise group_not_found(self.id)
+
     def url(self, target: ResourceId) -> str:
         """Return the URL of a resource, with this request's api-version."""
         query = urlencode({"api-version": self.request.query["api-version"]})
@@ -130,6 +136,11 @@ class ResourceType:
     needs_parent: bool = True
     """Whether the engine rejects a request if the top-level resource above it does not exist."""
 
+    def wrap_writes(self, wrapper: Callable[[Handler, ArmCall], Response]) -> ResourceType:
+        """Return a type whose ``put`` and ``patch`` call ``wrapper`` with the original handler."""
+        assert self.put and self.patch
+        return replace(self, put=partial(wrapper, self.put), patch=partial(wrapper, self.patch))
+
 
 class Provider(Protocol):
     def types(self) -> Sequence[ResourceType]:
@@ -171,6 +182,10 @@ class Dispatcher(Protocol):
 def accepted(call: ArmCall, operation: ResourceId) -> Response:
     """Return the response for a long-running operation, which the client polls at ``operation``."""
     return Response(202, None, {"Location": call.url(operation), **POLL_SOON})
+
+
+def find_by_name(resources: Iterable[Document], name: str) -> Document | None:
+    return next((item for item in resources if item["name"].lower() == name.lower()), None)
 
 
 def not_found(target: ResourceId, code: str = "ResourceNotFound") -> ApiError:

@@ -63,9 +63,7 @@ class StoredResources:
     def _patch(self, call: ArmCall) -> Response:
         body = self._body(call).value
         with self.documents.transaction():
-            stored = self.documents.get(call.id.key)
-            if stored is None:
-                raise not_found(call.id)
+            stored = require_stored(self.documents, call.id)
             replaced = {name: body[name] for name in ("tags", "identity") if name in body}
             patched = arm_json.merged(stored, body) | replaced
             return Response(200, self._save(call, JsonFields(_without_nulls(patched)), stored))
@@ -94,6 +92,14 @@ class StoredResources:
             document |= {"location": location or location_of(body), "tags": tags_of(body, {})}
         self.documents.put(target.key, target.type, document, self.aliases(document))
         return self.render(document)
+
+
+def require_stored(documents: DocumentStore, target: ResourceId, code: str = "ResourceNotFound") -> Document:
+    """Return a resource's document, or raise ApiError with the status 404 and ``code``."""
+    stored = documents.get(target.key)
+    if stored is None:
+        raise not_found(target, code)
+    return stored
 
 
 def returned_fields(value: Any) -> Any:

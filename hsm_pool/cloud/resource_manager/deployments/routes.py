@@ -16,7 +16,7 @@ from hsm_pool.cloud.messages import ApiError, Request, Response
 from hsm_pool.cloud.resource_manager.app_references import AppReferences
 from hsm_pool.cloud.resource_manager.deployments.history import TYPE, History, Run
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
-from hsm_pool.cloud.resource_manager.provider import POLL_SOON, ArmCall, ResourceType, group_not_found
+from hsm_pool.cloud.resource_manager.provider import POLL_SOON, ArmCall, ResourceType
 from hsm_pool.common.azure.resource_ids import GROUP_TYPE, ResourceId
 from hsm_pool.common.process.threads import try_start
 
@@ -95,8 +95,7 @@ class Deployments:
         # Imported here so that a pool without deployments does not load the template language.
         from hsm_pool.cloud.resource_manager.deployments import client, runner, view
 
-        if target.group and not call.engine.find(call.to(ResourceId(target.pairs[:2]))):
-            raise group_not_found(target)
+        call.to(target).require_group()
         sender = client.Client(call, Run(self._documents), self._first_pool, self._guard, self._references)
         resources = view.View(sender, self._documents)
         return runner.Runner(replace(call, id=target), sender, resources, self.history, self._tenant_id)

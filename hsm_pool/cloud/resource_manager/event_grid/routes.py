@@ -34,7 +34,12 @@ from hsm_pool.cloud.resource_manager.provider import ArmCall, Handler, ResourceT
 from hsm_pool.cloud.resource_manager.providers import vaults
 from hsm_pool.cloud.resource_manager.providers.identity_blocks import IdentityBlocks
 from hsm_pool.cloud.resource_manager.providers.recorded import WrittenTypes
-from hsm_pool.cloud.resource_manager.stored import NO_EFFECT_HEADER, StoredResources, returned_fields
+from hsm_pool.cloud.resource_manager.stored import (
+    NO_EFFECT_HEADER,
+    StoredResources,
+    require_stored,
+    returned_fields,
+)
 from hsm_pool.common.azure import compat_rules, event_feed
 from hsm_pool.common.azure.resource_ids import ResourceId
 from hsm_pool.common.json_fields import JsonFields
@@ -104,9 +109,7 @@ class EventGrid:
         return list(map(self._render, self._documents.below(call.id.parent.key, call.id.type)))
 
     def _require(self, target: ResourceId) -> Document:
-        if stored := self._documents.get(target.key):
-            return stored
-        raise not_found(target)
+        return require_stored(self._documents, target)
 
     def _full_url(self, call: ArmCall) -> Response:
         return Response(200, {"endpointUrl": subscriptions.url_of(self._require(call.id.parent)) or None})

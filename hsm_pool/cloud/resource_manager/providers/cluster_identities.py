@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import copy
 from dataclasses import dataclass, replace
-from functools import partial
 from typing import Final
 
 from hsm_pool.cloud.documents import Document, DocumentStore
@@ -45,9 +44,7 @@ class ClusterIdentities:
 
     def add_to(self, kind: ResourceType) -> ResourceType:
         """Return the cluster type with the checks and the cleanup that :meth:`assign` depends on."""
-        assert kind.put and kind.patch
-        put, patch = partial(self._write, kind.put), partial(self._write, kind.patch)
-        return replace(kind, put=put, patch=patch, release=self._release)
+        return replace(kind.wrap_writes(self._write), release=self._release)
 
     def assign(self, target: ResourceId, cluster: Document, stored: Document | None) -> Document:
         """Create and delete identities to match a cluster, and return it with them. Needs a transaction."""

@@ -19,7 +19,7 @@ from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError, Response
 from hsm_pool.cloud.resource_manager.encrypted import PRIVATE, public_fields
 from hsm_pool.cloud.resource_manager.fields import DEFAULT_LOCATION, location_name
-from hsm_pool.cloud.resource_manager.provider import ArmCall, Handler, ResourceType, not_found
+from hsm_pool.cloud.resource_manager.provider import ArmCall, Handler, ResourceType, find_by_name, not_found
 from hsm_pool.cloud.resource_manager.providers import hsm_documents, storage_accounts, vaults
 from hsm_pool.cloud.resource_manager.providers.recorded import WrittenTypes
 from hsm_pool.cloud.resource_manager.stored import NO_EFFECT_HEADER, StoredResources
@@ -282,6 +282,4 @@ def _list_categories(call: ArmCall) -> list[Document]:
 
 
 def _find_category(call: ArmCall) -> Document | None:
-    return next(
-        (item for item in _list_categories(call) if item["name"].lower() == call.id.name.lower()), None
-    )
+    return find_by_name(_list_categories(call), call.id.name)

@@ -61,15 +61,12 @@ class IdentityBlocks:
         With ``allow_missing``, a user-assigned identity that does not exist is stored, with no effect.
         """
         find, list_all, get = kind.find, kind.list, kind.get
-        assert find and list_all and kind.put and kind.patch
-        write = partial(self._write, kind, allow_missing)
+        assert find and list_all
         return replace(
-            kind,
+            kind.wrap_writes(partial(self._write, kind, allow_missing)),
             find=lambda call: (resource := find(call)) and self._current(resource),
             list=lambda call: map(self._current, list_all(call)),
             get=(lambda call: self._current_response(get(call))) if get else None,
-            put=partial(write, kind.put),
-            patch=partial(write, kind.patch),
         )
 
     def _find_system(self, call: ArmCall) -> Document | None:

@@ -20,7 +20,14 @@ from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError, Response
 from hsm_pool.cloud.resource_manager.fields import location_of
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
-from hsm_pool.cloud.resource_manager.provider import POLL_SOON, ArmCall, Handler, ResourceType, not_found
+from hsm_pool.cloud.resource_manager.provider import (
+    POLL_SOON,
+    ArmCall,
+    Handler,
+    ResourceType,
+    find_by_name,
+    not_found,
+)
 from hsm_pool.cloud.resource_manager.providers import hsm_documents, vaults
 from hsm_pool.cloud.resource_manager.providers.link_targets import HsmTarget, LinkTarget, VaultTarget
 from hsm_pool.cloud.resource_manager.providers.managed_hsms import ManagedHsms
@@ -197,7 +204,7 @@ def _connections(call: ArmCall) -> list[Document]:
 
 
 def _find(call: ArmCall) -> Document | None:
-    return next((item for item in _connections(call) if item["name"].lower() == call.id.name.lower()), None)
+    return find_by_name(_connections(call), call.id.name)
 
 
 def _status_url(call: ArmCall, operation: str) -> str:

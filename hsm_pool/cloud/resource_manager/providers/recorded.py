@@ -101,7 +101,7 @@ class RecordedTypes:
         self._resources = StoredResources(documents, self._build, None, render=self._render)
         self._clusters = ClusterIdentities(tenant_id, documents)
         self._web_apps = web_apps.WebApps(documents)
-        special = [subnets.Subnets(documents, returned_fields).type(), *self._web_apps.types()]
+        special = [subnets.Subnets(documents).type(), *self._web_apps.types()]
         self._special = {kind.name.lower(): kind for kind in special}
         self._register = register_action(documents)
         self._identities = identities

@@ -16,8 +16,9 @@ from hsm_pool.cloud.messages import ApiError, Response
 from hsm_pool.cloud.resource_manager import encrypted
 from hsm_pool.cloud.resource_manager.encrypted import PRIVATE, EncryptedResources, Encryption
 from hsm_pool.cloud.resource_manager.key_client import Cause, KeyState, KeyUrl
-from hsm_pool.cloud.resource_manager.provider import ArmCall, ResourceType, not_found
+from hsm_pool.cloud.resource_manager.provider import ArmCall, ResourceType, find_by_name, not_found
 from hsm_pool.cloud.resource_manager.root_keys import MINUTE_MS, KeyChoice, RootKey, Service
+from hsm_pool.cloud.resource_manager.stored import require_stored
 from hsm_pool.common.azure.arm_json import folded
 from hsm_pool.common.azure.resource_ids import ResourceId
 from hsm_pool.common.json_fields import JsonFields
@@ -84,9 +85,7 @@ class SqlServers:
         return database
 
     def _require_server(self, server: ResourceId) -> Document:
-        if stored := self._documents.get(server.key):
-            return stored
-        raise not_found(server, "ParentResourceNotFound")
+        return require_stored(self._documents, server, "ParentResourceNotFound")
 
     def _protector_url(self, server: ResourceId) -> str:
         """Return the protector's identifier, or "". One without a version does not change in a rotation."""
@@ -100,9 +99,7 @@ class SqlServers:
         return [_key(server, url) for url in dict.fromkeys(["", *stored, self._protector_url(server)])]
 
     def _find_key(self, call: ArmCall) -> Document | None:
-        return next(
-            (key for key in self._list_keys(call) if key["name"].lower() == call.id.name.lower()), None
-        )
+        return find_by_name(self._list_keys(call), call.id.name)
 
     def _put_key(self, call: ArmCall) -> Response:
         """Add a key. Adding the protector again revalidates it."""

@@ -17,8 +17,9 @@ from hsm_pool.cloud.messages import ApiError, Response
 from hsm_pool.cloud.resource_manager import encrypted
 from hsm_pool.cloud.resource_manager.encrypted import PRIVATE, EncryptedResources, Encryption
 from hsm_pool.cloud.resource_manager.key_client import Cause, KeyUrl
-from hsm_pool.cloud.resource_manager.provider import Access, ArmCall, ResourceType, not_found
+from hsm_pool.cloud.resource_manager.provider import Access, ArmCall, ResourceType
 from hsm_pool.cloud.resource_manager.root_keys import MINUTE_MS, KeyChoice, RootKey, Service
+from hsm_pool.cloud.resource_manager.stored import require_stored
 from hsm_pool.common import timestamps
 from hsm_pool.common.azure import compat_rules
 from hsm_pool.common.azure.arm_json import folded
@@ -144,9 +145,7 @@ class StorageAccounts:
 
     def _list_keys(self, call: ArmCall, regenerate: str = "") -> Response:
         with self._documents.transaction():
-            stored = self._documents.get(call.id.parent.key)
-            if stored is None:
-                raise not_found(call.id.parent)
+            stored = require_stored(self._documents, call.id.parent)
             if regenerate or PRIVATE not in stored:  # an earlier release recorded accounts without keys
                 stored.setdefault(PRIVATE, _new_private() | {"recorded": True})
                 stored[PRIVATE]["keys"] |= {regenerate: _new_key()} if regenerate else {}

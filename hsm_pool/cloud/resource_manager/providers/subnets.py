@@ -5,13 +5,13 @@ They are stored only in the network's ``properties.subnets``, so the two forms a
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import Response
-from hsm_pool.cloud.resource_manager.provider import ArmCall, ResourceType, not_found
+from hsm_pool.cloud.resource_manager.provider import ArmCall, ResourceType, find_by_name
+from hsm_pool.cloud.resource_manager.stored import require_stored, returned_fields
 from hsm_pool.common.azure.resource_ids import ResourceId
 from hsm_pool.common.json_fields import JsonFields
 
@@ -32,27 +32,21 @@ def for_network(network: ResourceId, properties: JsonFields, stored: Document | 
 @dataclass(frozen=True, slots=True)
 class Subnets:
     documents: DocumentStore
-    render: Callable[[Document], Document]
-    """Removes the fields that a response must not contain."""
 
     def type(self) -> ResourceType:
         return ResourceType(TYPE, self._find, self._list, self._put, delete=self._delete)
 
     def _list(self, call: ArmCall) -> list[Document]:
-        return [self.render(subnet) for subnet in _subnets(self.documents.get(call.id.parent.key))]
+        return [returned_fields(subnet) for subnet in _subnets(self.documents.get(call.id.parent.key))]
 
     def _find(self, call: ArmCall) -> Document | None:
-        return next(
-            (subnet for subnet in self._list(call) if subnet["name"].lower() == call.id.name.lower()), None
-        )
+        return find_by_name(self._list(call), call.id.name)
 
     def _put(self, call: ArmCall) -> Response:
         subnet = _subnet(call.id, JsonFields(call.request.json()))
         with self.documents.transaction():
-            if self.documents.get(call.id.parent.key) is None:
-                raise not_found(call.id.parent, "ParentResourceNotFound")
             self._replace(call.id, subnet)
-        return Response(200, self.render(subnet))
+        return Response(200, returned_fields(subnet))
 
     def _delete(self, call: ArmCall) -> Response:
         with self.documents.transaction():
@@ -62,8 +56,7 @@ class Subnets:
         return Response(200)
 
     def _replace(self, target: ResourceId, subnet: Document | None) -> None:
-        network = self.documents.get(target.parent.key)
-        assert network
+        network = require_stored(self.documents, target.parent, "ParentResourceNotFound")
         by_name = {other["name"].lower(): other for other in _subnets(network)} | {
             target.name.lower(): subnet
         }

@@ -15,7 +15,7 @@ from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import Response
 from hsm_pool.cloud.resource_manager import app_rules, recorded_types
 from hsm_pool.cloud.resource_manager.provider import Access, ArmCall, ResourceType, not_found
-from hsm_pool.cloud.resource_manager.stored import returned_fields
+from hsm_pool.cloud.resource_manager.stored import require_stored, returned_fields
 from hsm_pool.common.azure import placeholder_text
 from hsm_pool.common.azure.arm_json import field_at, spelling
 from hsm_pool.common.azure.resource_ids import ResourceId
@@ -153,9 +153,7 @@ class WebApps:
         body = JsonFields(call.request.json())
         properties = dict(body.nested(spelling(body.value, "properties")).value)
         with self.documents.transaction():
-            resource = self.documents.get(site.key)
-            if not resource:
-                raise not_found(site, "ParentResourceNotFound")
+            resource = require_stored(self.documents, site, "ParentResourceNotFound")
             if name == _SETTINGS:
                 self._check_names(call, site, resource, _without(properties))
             if name == _WEB:
