@@ -62,7 +62,7 @@ def test_the_description_and_the_notes_link_to_the_tagged_files(built):
     metadata = zipfile.Path(wheel, f"mhsm_pool_simulator-{__version__}.dist-info/METADATA").read_text("utf-8")
     assert f"Source, {URL}" in email.message_from_string(metadata).get_all("Project-URL")
     assert f"]({URL}/blob/{TAG}/docs/index.md)" in metadata
-    assert re.search(rf"!\[.*\]\({URL}/raw/{TAG}/docs/\S+\.png\)", metadata)
+    assert re.search(rf"!\[.*\]\({URL}/raw/{TAG}/docs/\S+\.svg\)", metadata)
     notes = (built / "dist/notes.md").read_text()
     assert "\n## " not in notes
     assert not re.findall(r"\]\((?!https://|#).*", metadata + notes)
