@@ -146,7 +146,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     with tempfile.TemporaryDirectory(prefix="mhsm-benchmark-") as temporary:
         try:
             result = measure(arguments.against, arguments.rounds, arguments.keys, Path(temporary))
-        except RuntimeError as error:
+        except (RuntimeError, TimeoutError) as error:
             sys.exit(f"benchmark: {error}")
     if not arguments.json:
         Console(width=130).print(table(result))
