@@ -148,7 +148,7 @@ def _read_log(observed: Observations) -> tuple[Step, ...]:
 def _restore(observed: Observations, row: PartitionStatus, process: str) -> tuple[Step, ...]:
     """Return the steps for a process that keeps exiting, unless it has recovered or the cause is known."""
     if process != "store_member":
-        has_damaged_file = any(table.node_of(each.name) == row.index for each in observed.files.damaged)
+        has_damaged_file = any(observed.files.node_of(each) == row.index for each in observed.files.damaged)
         return () if row.responds or has_damaged_file or repairs.is_damaged(row) else _read_log(observed)
     if repairs.is_damaged(row) or not repairs.member_keeps_exiting(observed, row):
         return ()

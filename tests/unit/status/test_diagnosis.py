@@ -120,6 +120,16 @@ def test_each_code_has_its_first_step(code):
     assert advice(observed)[0].startswith(expected)
 
 
+@pytest.mark.parametrize("is_nested", [False, True])
+def test_only_a_file_of_its_own_pool_explains_a_failing_process(is_nested):
+    (file,) = damaged("nodes/0/partition.json").damaged
+    if is_nested:
+        file = file._replace(directory=Path("nested"))
+    observed = observe({"state": "UNREACHABLE", "failures": {"partition": 2}}, files=Files(damaged=[file]))
+    (failing,) = [finding for finding in diagnose(observed) if finding.code is Code.PROCESS_FAILING]
+    assert bool(failing.steps) == is_nested
+
+
 @pytest.mark.parametrize("machines", [1, 3])
 def test_the_rules_hold_for_every_combination_of_nodes(machines):
     for nodes in itertools.product(NODES, repeat=3):
