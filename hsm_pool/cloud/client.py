@@ -98,6 +98,7 @@ class CloudClient:
                 return
             link = urlsplit(page[link_field])
             target = f"{link.path}?{link.query}"
+        raise CloudError(f"the list has more than {_PAGES_MAX:,} pages")
 
     @cached_property
     def _token(self) -> str:
