@@ -186,7 +186,7 @@ def _setting_up() -> Iterator[None]:
 class PoolAccess(LocalPool):
     """Adds officers whose keys are in memory, and the timeouts and retry reports that tests need."""
 
-    fabric_timeout_seconds = 400.0
+    fabric_timeout_seconds = 300.0
 
     def __init__(self, directory: Path) -> None:
         super().__init__(directory)

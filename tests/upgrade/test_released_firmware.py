@@ -23,6 +23,7 @@ def test_a_released_image_is_installed_and_is_the_target_of_a_rollback(
     mhsm("key", "create", "signer", "--type", "EC", "--curve", "P-256", *at)
     release(pool.directory)
     mhsm("firmware", "publish", "--image", str(tmp_path / "2.zip"), *at)
+    pool.fabric_timeout_seconds = 400
     patch = mhsm_fabric(pool, "patch", "2")
     assert patch.returncode == 0, patch.stderr
     mhsm("fabric", "patch", str(release(pool.directory)), "--partition", "2", *at)
