@@ -10,10 +10,14 @@ from typing import TYPE_CHECKING
 import click
 
 from hsm_pool.cli.common.exit_codes import Failure, fail
-from hsm_pool.cli.common.options import EXISTING_FILE, data_directory_option, json_option, timeout_option
+from hsm_pool.cli.common.options import (
+    EXISTING_FILE,
+    directory_options,
+    timeout_option,
+)
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.plain_table import align
-from hsm_pool.cli.common.runner import failure_of, typed_errors
+from hsm_pool.cli.common.runner import failure_of
 from hsm_pool.cli.common.terminal import echo, warn
 from hsm_pool.client.connection import load_running
 from hsm_pool.data_directory import pool_files
@@ -161,9 +165,7 @@ def apply_at_start(connection: Connection, loaded: Seed, *, as_json: bool) -> No
 )
 @click.option("--summary", is_flag=True, help="Print the totals without a line for each changed object.")
 @timeout_option
-@data_directory_option
-@json_option
-@typed_errors
+@directory_options
 def apply(
     file: Path,
     check: bool,

@@ -8,9 +8,8 @@ from pathlib import Path
 import click
 
 from hsm_pool.cli.common.exit_codes import UNREACHABLE, fail
-from hsm_pool.cli.common.options import data_directory_option, json_option
+from hsm_pool.cli.common.options import directory_options
 from hsm_pool.cli.common.output import report
-from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.common.suggestions import given_data_directory
 from hsm_pool.client.connection import NoConnection, load_running
 from hsm_pool.client.waiting import wait_until
@@ -39,9 +38,7 @@ _TARGETS = {
 
 
 @click.command()
-@data_directory_option
-@json_option
-@typed_errors
+@directory_options
 def down(data_dir: Path, as_json: bool) -> None:
     """Stop all of the pool's processes. No data is deleted."""
     directory = data_dir.absolute()
@@ -99,9 +96,7 @@ def _describe_local_processes(directory: Path) -> str:
     show_default=True,
     help="Signal to send.",
 )
-@data_directory_option
-@json_option
-@typed_errors
+@directory_options
 def kill(partition: int, what: str, signal_name: str, data_dir: Path, as_json: bool) -> None:
     """Send a signal to a partition's processes, for chaos testing. Killed processes are restarted.
 

@@ -18,7 +18,7 @@ from hsm_pool.cli.common.lazy import LazyGroup
 from hsm_pool.cli.common.options import (
     EXISTING_FILE,
     NEW_FILE,
-    data_directory_option,
+    directory_options,
     json_option,
     output_directory_option,
 )
@@ -84,9 +84,7 @@ def firmware_group() -> None:
 )
 @_repository
 @_keys
-@data_directory_option
-@json_option
-@typed_errors
+@directory_options
 def release(
     *,
     sources: Path | None,
@@ -258,9 +256,7 @@ def build(version: int, security_version: int, sources: Path | None, output: Pat
     help="Image file that mhsm firmware build wrote.",
 )
 @_keys
-@data_directory_option
-@json_option
-@typed_errors
+@directory_options
 def publish(
     repository: Path | None, image_file: Path, keys: Path | None, data_dir: Path, as_json: bool
 ) -> None:
@@ -309,9 +305,7 @@ def _report_published(published: Published, repository: Path, *, as_json: bool) 
 @firmware_group.command("renew", short_help="Re-sign the TUF timestamp, which lasts a week.")
 @_repository
 @_keys
-@data_directory_option
-@json_option
-@typed_errors
+@directory_options
 def renew(repository: Path | None, keys: Path | None, data_dir: Path, as_json: bool) -> None:
     """Re-sign the repository's TUF timestamp, which expires after a week so that stale copies are detected.
 
@@ -336,9 +330,7 @@ def renew(repository: Path | None, keys: Path | None, data_dir: Path, as_json: b
 @firmware_group.command("renew-root", short_help="Re-sign the TUF root metadata, which lasts a year.")
 @_repository
 @_keys
-@data_directory_option
-@json_option
-@typed_errors
+@directory_options
 def renew_root(repository: Path | None, keys: Path | None, data_dir: Path, as_json: bool) -> None:
     """Re-sign the repository's TUF root metadata, which expires after a year.
 
@@ -385,9 +377,7 @@ def _expiry_times(repo: Repository) -> dict[str, str]:
 
 @firmware_group.command("list")
 @_repository
-@data_directory_option
-@json_option
-@typed_errors
+@directory_options
 def list_images(repository: Path | None, data_dir: Path, as_json: bool) -> None:
     """List the published images. They are not verified; a partition verifies an image when it fetches it."""
     from hsm_pool.tools.firmware_repository import Repository

@@ -10,9 +10,8 @@ import click
 
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.input_files import read_token
-from hsm_pool.cli.common.options import EXISTING_FILE, data_directory_option, json_option
+from hsm_pool.cli.common.options import EXISTING_FILE, directory_options
 from hsm_pool.cli.common.output import report
-from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.client.azure.vault_events import Event, EventReader, EventsUnavailable
 from hsm_pool.client.connection import load_connection
@@ -26,9 +25,7 @@ _WATCHER: Final = "mhsm-events"
 @click.option("--follow", is_flag=True, help="Keep printing new events; with --json, one object per line.")
 @click.option("--stop", is_flag=True, help="Stop recording the vault's events. Subscriptions continue.")
 @click.option("--token-file", type=EXISTING_FILE, help="File with a bearer token of the caller.")
-@data_directory_option
-@json_option
-@typed_errors
+@directory_options
 def events(
     *, vault: str, follow: bool, stop: bool, token_file: Path | None, data_dir: Path, as_json: bool
 ) -> None:

@@ -13,9 +13,8 @@ from hsm_pool import limits
 from hsm_pool.cli.common.exit_codes import INTERRUPTED, Failure
 from hsm_pool.cli.common.home_paths import expand_home
 from hsm_pool.cli.common.input_files import read_text
-from hsm_pool.cli.common.options import EXISTING_FILE, data_directory_option, json_option
+from hsm_pool.cli.common.options import EXISTING_FILE, directory_options
 from hsm_pool.cli.common.output import format_count, report
-from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.common.terminal import echo, warn
 from hsm_pool.cli.pool import cloud_options
 from hsm_pool.cli.pool.programs import run_report
@@ -65,9 +64,7 @@ from hsm_pool.cloud.deploy.template_files import TemplateFile
     metavar="SECONDS",
     help="How long to wait for the deployment.",
 )
-@data_directory_option
-@json_option
-@typed_errors
+@directory_options
 def deploy(
     file: Path,
     parameters: tuple[str, ...],
