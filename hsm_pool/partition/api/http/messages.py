@@ -91,5 +91,8 @@ RESET_CONNECTION: Final = HttpResponse(0, MappingProxyType({}))
 """A sentinel response that makes the server reset the TCP connection instead of responding."""
 
 
-def error_body(code: str, message: str) -> dict[str, object]:
-    return {"error": {"code": code, "message": message}}
+def error_body(code: str, message: str, inner_code: str = "") -> dict[str, object]:
+    error: dict[str, object] = {"code": code, "message": message}
+    if inner_code:
+        error["innererror"] = {"code": inner_code}
+    return {"error": error}

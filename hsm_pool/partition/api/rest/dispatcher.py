@@ -250,7 +250,7 @@ def _fault_response(record: Operation | None) -> HttpResponse | None:
     else:
         phrase = HTTPStatus(fault.status).phrase
         body = error_body(phrase.replace(" ", ""), f"{phrase} (injected fault {fault.fault_id})")
-    headers = {"x-ms-request-id": record.correlation_id}
+    headers: dict[str, str] = {}
     if fault.retry_after_seconds:
         headers["Retry-After"] = str(fault.retry_after_seconds)
-    return HttpResponse(fault.status, headers, orjson.dumps(body))
+    return _json_response(body, fault.status, headers, record.correlation_id)

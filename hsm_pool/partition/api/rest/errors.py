@@ -68,11 +68,9 @@ def body_of(
     if isinstance(error, DisallowedByPolicy):
         if is_resource and path[-2].lower() == "vaults":
             return error_body("RequestDisallowedByPolicy", message)
-        return {"error": {"code": code, "message": message, "innererror": {"code": POLICY_INNER_CODE}}}
+        return error_body(code, message, POLICY_INNER_CODE)
     if isinstance(error, DeniedByFirewall):
-        return {
-            "error": {"code": "Forbidden", "message": message, "innererror": {"code": "ForbiddenByFirewall"}}
-        }
+        return error_body("Forbidden", message, "ForbiddenByFirewall")
     return with_null_inner_error(error_body(code, message), path)
 
 

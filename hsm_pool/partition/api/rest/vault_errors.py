@@ -28,6 +28,7 @@ from hsm_pool.errors import (
     SecretDisabled,
     Unauthenticated,
 )
+from hsm_pool.partition.api.http.messages import error_body
 from hsm_pool.partition.api.rest import errors
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.core.access import vault_access
@@ -92,10 +93,7 @@ def error_response(error: MHSMError, record: Operation | None, resource: str) ->
             code, inner, message = _denied(error, record, resource)
         case InvalidField() if error.metadata.get("field") == "name":
             message = f"The request URI contains an invalid name: {message}"
-    body: dict[str, Any] = {"code": code, "message": message}
-    if inner:
-        body["innererror"] = {"code": inner}
-    return status, {"error": body}
+    return status, error_body(code, message, inner)
 
 
 def _unusable(error: KeyNotUsable | OperationNotPermitted) -> tuple[str, str]:

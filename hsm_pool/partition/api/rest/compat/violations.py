@@ -16,6 +16,7 @@ from hsm_pool.errors import (
     Overloaded,
     Unauthenticated,
 )
+from hsm_pool.partition.api.http.messages import error_body
 
 _ERRORS: Final[Mapping[int, type[MHSMError]]] = {
     401: Unauthenticated,
@@ -60,7 +61,5 @@ def strict_response(error: MHSMError) -> tuple[int, dict[str, Any]] | None:
     """Return the HTTP status and body of an error from :meth:`Violation.error`, or None for any other."""
     if "azure_status" not in error.metadata:
         return None
-    body: dict[str, Any] = {"code": error.metadata["azure_code"], "message": error.message}
-    if inner_code := error.metadata["azure_inner_code"]:
-        body["innererror"] = {"code": inner_code}
-    return int(error.metadata["azure_status"]), {"error": body}
+    body = error_body(error.metadata["azure_code"], error.message, error.metadata["azure_inner_code"])
+    return int(error.metadata["azure_status"]), body
