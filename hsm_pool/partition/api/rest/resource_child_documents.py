@@ -33,7 +33,7 @@ _KEY: Final = Schema(
         *("kty", "keySize", "curveName", "keyOps"),
         attributes=Schema(*VALIDITY, "exportable"),
         rotationPolicy=restrictions.ROTATION_POLICY,
-        release_policy=Schema("contentType", "immutable", "data"),
+        release_policy=restrictions.RELEASE_POLICY,
     ),
 )
 _KEY_FIELDS: Final = {"key_size": "keySize", "crv": "curveName", "key_ops": "keyOps"}

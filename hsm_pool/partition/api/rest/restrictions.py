@@ -13,25 +13,25 @@ _READ_ONLY: Final = ("id", "name", "type")
 
 # -- keys and secrets ------------------------------------------------------------------------
 
-_RELEASE_POLICY: Final = Schema("contentType", "immutable", "data")
+RELEASE_POLICY: Final = Schema("contentType", "immutable", "data")
 _NEW_KEY_ATTRIBUTES: Final = Schema(*object_fields.VALIDITY, "exportable", external_key=Schema("id"))
 
 CREATE_KEY: Final = Schema(
     *("kty", "key_size", "public_exponent", "crv", "alg", "key_ops", "Hsm", "tags"),
     attributes=_NEW_KEY_ATTRIBUTES,
-    release_policy=_RELEASE_POLICY,
+    release_policy=RELEASE_POLICY,
 )
 IMPORT_KEY: Final = Schema(
     *("Hsm", "tags"),
     key=Schema("kty", "crv", "key_size", "key_ops", "key_hsm"),
     attributes=_NEW_KEY_ATTRIBUTES,
-    release_policy=_RELEASE_POLICY,
+    release_policy=RELEASE_POLICY,
 )
 UPDATE_KEY: Final = Schema(
     *("key_ops", "tags"),
     # Clients may send back the attributes that they read; key_size is a read-only one.
     attributes=Schema(*object_fields.VALIDITY, "exportable", "external_key", "key_size"),
-    release_policy=_RELEASE_POLICY,
+    release_policy=RELEASE_POLICY,
 )
 ROTATION_POLICY: Final = Schema(
     attributes=Schema("expiryTime"),
