@@ -117,9 +117,14 @@ def _distinct(permissions: Iterable[str]) -> tuple[str, ...]:
     return tuple(found.values())
 
 
+def _stored(vault: VaultRecord) -> Any:
+    """Parse a vault's Resource Manager data. A vault without any gives an empty object."""
+    return json.loads(vault.resource or "{}")
+
+
 def resource(request: RestCall, body: JsonFields, existing: VaultRecord | None, now_ms: int) -> str:
     """Serialize a vault's Resource Manager data. An existing vault keeps the parts of its resource ID."""
-    source = json.loads(existing.resource or "{}") if existing else request.names
+    source = _stored(existing) if existing else request.names
     properties = body.nested("properties")
     names = ("tenantId", "sku", "networkAcls", "publicNetworkAccess", "enabledForDeployment")
     more = ("enabledForDiskEncryption", "enabledForTemplateDeployment", TENANT_PROTECTION)
@@ -159,7 +164,7 @@ def reason_to_deny_deployments(vault: VaultRecord) -> str:
 
     Resource Manager is one of the trusted services that ``networkAcls.bypass`` admits through the firewall.
     """
-    stored = json.loads(vault.resource or "{}").get("properties", {})
+    stored = _stored(vault).get("properties", {})
     if str(stored.get("enabledForTemplateDeployment")).lower() != "true":
         return "enabledForTemplateDeployment must be true"
     if not vault_networks.firewall_of(vault).trusted_services:
@@ -169,11 +174,11 @@ def reason_to_deny_deployments(vault: VaultRecord) -> str:
 
 def tenant_id(vault: VaultRecord) -> str:
     """Return the tenant ID stored in a vault's Resource Manager properties, or "" if there is none."""
-    return str(json.loads(vault.resource or "{}").get("properties", {}).get("tenantId", ""))
+    return str(_stored(vault).get("properties", {}).get("tenantId", ""))
 
 
 def has_tenant_protection(vault: VaultRecord) -> bool:
-    stored = json.loads(vault.resource or "{}").get("properties", {})
+    stored = _stored(vault).get("properties", {})
     return str(stored.get(TENANT_PROTECTION)).lower() == "true"
 
 
@@ -183,7 +188,7 @@ def placement(vault: VaultRecord, subscription: str) -> tuple[str, str, str]:
     These values are stored only for vaults that were created through Resource Manager. Any other vault is
     reported in the given ``subscription``, with a default resource group and location.
     """
-    stored = json.loads(vault.resource or "{}")
+    stored = _stored(vault)
     return (
         stored.get("subscription", subscription),
         stored.get("group", DEFAULT_GROUP),
@@ -197,7 +202,7 @@ def is_in_location(vault: VaultRecord, location: str) -> bool:
 
 
 def _location(vault: VaultRecord) -> str:
-    return _location_name(json.loads(vault.resource or "{}").get("location", LOCATION))
+    return _location_name(_stored(vault).get("location", LOCATION))
 
 
 def _location_name(location: str) -> str:
@@ -206,7 +211,7 @@ def _location_name(location: str) -> str:
 
 
 def _written_name(vault: VaultRecord) -> str:
-    return str(json.loads(vault.resource or "{}").get("name", vault.name))
+    return str(_stored(vault).get("name", vault.name))
 
 
 def vault_id(vault: VaultRecord, subscription: str) -> str:
@@ -216,7 +221,7 @@ def vault_id(vault: VaultRecord, subscription: str) -> str:
 
 def document(request: RestCall, vault: VaultRecord, pool_tenant_id: str) -> dict[str, Any]:
     """Build the Vault resource JSON. If the vault has no tenant ID of its own, use the pool's."""
-    stored = json.loads(vault.resource or "{}")
+    stored = _stored(vault)
     tenant = stored.get("properties", {}).get("tenantId", pool_tenant_id)
     return {
         **item(request, vault),
@@ -240,13 +245,12 @@ def document(request: RestCall, vault: VaultRecord, pool_tenant_id: str) -> dict
 
 def item(request: RestCall, vault: VaultRecord) -> dict[str, Any]:
     """Build the short JSON description of a vault for a Resource Manager list response."""
-    stored = json.loads(vault.resource or "{}")
     return {
         "id": vault_id(vault, request.names["subscription"]),
         "name": _written_name(vault),
         "type": TYPE,
         "location": _location(vault),
-        "tags": stored.get("tags", {}),
+        "tags": _stored(vault).get("tags", {}),
     }
 
 
@@ -262,7 +266,7 @@ def deleted(request: RestCall, vault: VaultRecord) -> dict[str, Any]:
             "location": location,
             "deletionDate": timestamp(vault.deleted_time_ms),
             "scheduledPurgeDate": timestamp(vault.scheduled_purge_time_ms),
-            "tags": item(request, vault)["tags"],
+            "tags": _stored(vault).get("tags", {}),
             "purgeProtectionEnabled": vault.purge_protection,
         },
     }
