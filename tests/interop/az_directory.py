@@ -3,7 +3,6 @@
 The commands share one process, because starting az takes longer than most of them.
 """
 
-import io
 import json
 import os
 import subprocess
@@ -11,20 +10,10 @@ import time
 from pathlib import Path
 
 import jwt
-from azure.cli.core import get_default_cli
+from az_command import az
 from cryptography.hazmat.primitives.asymmetric import rsa
 
 TENANT, ISSUER = os.environ["AZURE_TENANT_ID"], "https://issuer.example"
-
-
-def az(command, *arguments, fails=False):
-    output, cli = io.StringIO(), get_default_cli()
-    try:
-        code = cli.invoke([*command.split(), *arguments, "--output", "json"], out_file=output)
-    except SystemExit as exited:
-        code = exited.code
-    assert bool(code) == fails, command
-    return json.loads(output.getvalue() or "null")
 
 
 def login(client_id, *credential, fails=False):

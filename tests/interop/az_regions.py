@@ -4,22 +4,9 @@ Run it with az's own Python, under ``mhsm run``, for an active Managed HSM named
 share one process, because starting az takes longer than most of them.
 """
 
-import io
-import json
-
-from azure.cli.core import get_default_cli
+from az_command import az
 
 HSM = "--hsm-name ContosoMHSM"
-
-
-def az(command, *, fails=False):
-    output, cli = io.StringIO(), get_default_cli()
-    try:
-        code = cli.invoke([*command.split(), "--output", "json"], out_file=output)
-    except SystemExit as exited:
-        code = exited.code
-    assert bool(code) == fails, command
-    return json.loads(output.getvalue() or "null")
 
 
 def regions():

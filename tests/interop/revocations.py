@@ -5,14 +5,13 @@ keeps its token and its connections, as a running service would.
 """
 
 import contextlib
-import io
 import json
 import os
 import time
 import uuid
 
 import msal
-from azure.cli.core import get_default_cli
+from az_command import UnexpectedExit, az
 from azure.core.credentials import AccessToken
 from azure.core.exceptions import HttpResponseError
 from azure.keyvault.administration import KeyVaultAccessControlClient, KeyVaultPermission
@@ -29,21 +28,6 @@ READ_KEYS = "Microsoft.KeyVault/managedHsm/keys/read/action"
 SIGN = "Microsoft.KeyVault/managedHsm/keys/sign/action"
 GET_SECRET = "Microsoft.KeyVault/vaults/secrets/getSecret/action"
 LIST_SECRETS = "Microsoft.KeyVault/vaults/secrets/readMetadata/action"
-
-
-class Failed(Exception):
-    pass
-
-
-def az(command, *arguments):
-    output = io.StringIO()
-    try:
-        code = get_default_cli().invoke([*command.split(), *arguments, "-o", "json"], out_file=output)
-    except SystemExit as exited:
-        code = exited.code
-    if code:
-        raise Failed(command)
-    return json.loads(output.getvalue() or "null")
 
 
 class AdministratorCredential:
@@ -78,7 +62,7 @@ def check(name, request, revoke):
     assert succeeds(request), f"{name}: the request is denied before the revocation"
     try:
         revoke()
-    except Failed:
+    except UnexpectedExit:
         outcome = "failed"
     except HttpResponseError as error:
         outcome = "failed" if error.status_code == 400 else f"status {error.status_code}"
