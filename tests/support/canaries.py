@@ -24,6 +24,7 @@ from security_domain.submission import make_submission, open_own_share
 from security_domain.wrapping import DerivedKeys, open_payload
 from tests.support.running_pool import RunningPool, TestOfficer
 from tests.support.store_access import StoreAccess
+from tests.unit.partition.pki.sample_keys import pkcs8
 
 DIGEST = b"d" * 32
 
@@ -31,12 +32,6 @@ Piece = tuple[str, str, bytes]
 """A secret's name, the name of an encoding, and the encoded bytes."""
 
 _PAYLOAD_FIELDS: dict[str, type] = {"pool_id": str, "generation": int, "root": str, "owner_key": str}
-
-
-def pkcs8(key: rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey) -> bytes:
-    return key.private_bytes(
-        serialization.Encoding.DER, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-    )
 
 
 def open_shares(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from hsm_pool.client.pool import Pool
@@ -68,17 +68,13 @@ class Participants:
 
     def blob(self, client: Pool, begun: Ceremony) -> Ceremony:
         """Upload a restore blob."""
-        pairs = [(officer.key, officer.certificate_der) for officer in self.officers[:2]]
-        certificate = transfer_key.parse_transfer_key(begun.transfer_key)
-        restore_blob = make_restore_blob(document.parse(self.azure_file), pairs, certificate)
-        return client.upload_restore_blob(PARTITION, begun.attempt_id, restore_blob)
+        blob = restore_blob(self.azure_file, self.officers[:2], begun.transfer_key)
+        return client.upload_restore_blob(PARTITION, begun.attempt_id, blob)
 
     def replace_officers(self, new: list[TestOfficer]) -> None:
         """Record the new officers and fetch the new security-domain files, after a change of officers."""
         self.officers = self.pool.officers = new
-        with self.pool.client("administrator") as client:
-            proof = client.verify_security_domain(PARTITION)
-            client.cancel_ceremony(PARTITION, proof.attempt_id)
+        proof = _fetch_domain_files(self.pool)
         self.pool.file, self.azure_file = proof.security_domain_file, proof.azure_security_domain_file
 
     def script(self, name: str) -> Script:
@@ -120,6 +116,20 @@ class Participants:
         raise AssertionError(name)
 
 
+def restore_blob(azure_file: bytes, officers: Sequence[TestOfficer], key: str) -> bytes:
+    """Create a restore blob for a transfer key, as a single workstation holding these officers' keys does."""
+    pairs = [(officer.key, officer.certificate_der) for officer in officers]
+    return make_restore_blob(document.parse(azure_file), pairs, transfer_key.parse_transfer_key(key))
+
+
+def _fetch_domain_files(pool: RunningPool) -> Ceremony:
+    """Begin and cancel a verification, whose response has the security domain in both formats."""
+    with pool.client("administrator") as client:
+        proof = client.verify_security_domain(PARTITION)
+        client.cancel_ceremony(PARTITION, proof.attempt_id)
+    return proof
+
+
 def run_ceremony(participants: Participants, name: str) -> Ceremony:
     """Run a ceremony to completion."""
     script = participants.script(name)
@@ -147,18 +157,12 @@ def await_stable_states(pool: RunningPool) -> list[str]:
 def activate(pool: RunningPool, officers: list[TestOfficer]) -> bytes:
     """Activate a pool; return its security domain in Azure's format."""
     pool.activate(officers, 2)
-    with pool.client("administrator") as client:
-        proof = client.verify_security_domain(PARTITION)
-        client.cancel_ceremony(PARTITION, proof.attempt_id)
-    return proof.azure_security_domain_file
+    return _fetch_domain_files(pool).azure_security_domain_file
 
 
 def current_domain_file(participants: Participants) -> bytes:
     """Return the security-domain file of the pool."""
-    with participants.pool.client("administrator") as client:
-        proof = client.verify_security_domain(PARTITION)
-        client.cancel_ceremony(PARTITION, proof.attempt_id)
-    return proof.security_domain_file
+    return _fetch_domain_files(participants.pool).security_domain_file
 
 
 def lock(pool: RunningPool) -> None:

@@ -14,27 +14,19 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from hsm_pool.errors import CeremonyState, InvalidField, ShareRefused
 from mhsm.keys.v1 import keys_pb2
-from mhsm.security_domain.v1 import security_domain_pb2
 from security_domain import container, submission
-from security_domain.azure import document, transfer_key
+from security_domain.azure import document
 from security_domain.azure import submission as azure_submission
-from security_domain.azure.restore_blob import make_restore_blob
 from security_domain.encoding import canonical
 from security_domain.officers import make_officer, parse_officer, save_private_key
 from security_domain.secret import Secret
+from tests.support.ceremony_scripts import restore_blob
 from tests.support.running_pool import RunningPool, TestOfficer, make_officers, mhsm
 
 pytestmark = [pytest.mark.pool, pytest.mark.full]
 
 EC = {"key_type": keys_pb2.KEY_TYPE_EC, "curve": keys_pb2.CURVE_P256}
 DIGEST = bytes(32)
-
-
-def blob_for(ceremony: security_domain_pb2.Ceremony, azure_file: bytes, officers: list[TestOfficer]) -> bytes:
-    """Create a restore blob, as a single workstation holding these officers' keys does."""
-    pairs = [(officer.key, officer.certificate_der) for officer in officers]
-    certificate = transfer_key.parse_transfer_key(ceremony.transfer_key)
-    return make_restore_blob(document.parse(azure_file), pairs, certificate)
 
 
 def activate(pool: RunningPool, officers: list[TestOfficer]) -> bytes:
@@ -69,11 +61,11 @@ def test_a_restore_blob_unlocks_and_recovers(
         pool.kill_everything()
         pool.await_states(["LOCKED"] * 3)
         earlier = client.init_recovery(0)
-        stale = blob_for(earlier, azure_file, officers[:2])
+        stale = restore_blob(azure_file, officers[:2], earlier.transfer_key)
         client.cancel_ceremony(0, earlier.attempt_id)
         begun = client.init_recovery(0)
-        good = blob_for(begun, azure_file, officers[1:])
-        foreign = blob_for(begun, strange, officers[1:])
+        good = restore_blob(azure_file, officers[1:], begun.transfer_key)
+        foreign = restore_blob(strange, officers[1:], begun.transfer_key)
         middle = len(good) // 2
         changed = good[:middle] + (b"B" if good[middle : middle + 1] == b"A" else b"A") + good[middle + 1 :]
         for bad in (b"", b"{}", b"x" * 1000, good[:-1], changed, stale, foreign):
@@ -92,7 +84,9 @@ def test_a_restore_blob_unlocks_and_recovers(
         assert (begun.required, begun.security_domain_file) == (0, b"")
         with pytest.raises(ShareRefused):
             client.submit_share(0, begun.attempt_id, b"{}")
-        complete = client.upload_restore_blob(0, begun.attempt_id, blob_for(begun, azure_file, officers[:2]))
+        complete = client.upload_restore_blob(
+            0, begun.attempt_id, restore_blob(azure_file, officers[:2], begun.transfer_key)
+        )
         assert complete.complete
         assert complete.security_domain_file == pool.file, "our own file came along in the blob"
         found.await_states(["SERVING"] * 3)
@@ -124,11 +118,13 @@ def test_a_new_pool_rejects_a_file_that_the_quorum_did_not_decrypt(
         for file in (changed, after.security_domain_file):
             begun = client.init_recovery(0, file)
             with pytest.raises(InvalidField, match="does not match the one that the quorum decrypted"):
-                client.upload_restore_blob(0, begun.attempt_id, blob_for(begun, azure_file, officers[:2]))
+                client.upload_restore_blob(
+                    0, begun.attempt_id, restore_blob(azure_file, officers[:2], begun.transfer_key)
+                )
             assert found.states() == ["PROVISIONED"] * 3
             client.cancel_ceremony(0, begun.attempt_id)
         begun = client.init_recovery(0, first)
-        blob = blob_for(begun, azure_file, officers[:2])
+        blob = restore_blob(azure_file, officers[:2], begun.transfer_key)
         assert client.upload_restore_blob(0, begun.attempt_id, blob).security_domain_file == first
     found.await_states(["SERVING"] * 3)
     found.down()
@@ -152,7 +148,7 @@ def test_a_share_rotation_creates_a_new_azure_file(
             pool.await_states(["LOCKED"] * 3)
             recovery = client.init_recovery(0)
             assert client.upload_restore_blob(
-                0, recovery.attempt_id, blob_for(recovery, file, quorum)
+                0, recovery.attempt_id, restore_blob(file, quorum, recovery.transfer_key)
             ).complete
             pool.await_states(["SERVING"] * 3)
     pool.down()

@@ -17,11 +17,11 @@ from hsm_pool.errors import CeremonyState, InvalidField, ShareRefused
 from mhsm.security_domain.v1 import security_domain_pb2
 from security_domain import container, domain, submission
 from security_domain import officers as officer_files
-from security_domain.azure import document, transfer_key
+from security_domain.azure import document
 from security_domain.azure import domain as azure_domain
 from security_domain.azure import submission as azure_submission
-from security_domain.azure.restore_blob import make_restore_blob
 from security_domain.officers import save_private_key
+from tests.support.ceremony_scripts import restore_blob
 from tests.support.refused_officers import refused_officers
 from tests.support.running_pool import RunningPool, TestOfficer, changes, mhsm
 from tests.support.store_access import StoreAccess
@@ -281,7 +281,7 @@ def test_a_restore_blob_of_another_domain_unlocks_nothing(pool: RunningPool, wor
         assert begun is not None
         for foreign in foreign_files(pool, officers).values():
             with unchanged(pool):
-                foreign_blob = blob(foreign.azure_file, officers, begun)
+                foreign_blob = restore_blob(foreign.azure_file, officers[:2], begun.transfer_key)
                 with pytest.raises(InvalidField, match=message) as refused:
                     client.upload_restore_blob(0, begun.attempt_id, foreign_blob)
                 assert refused.value.metadata["field"] == "restore_blob"
@@ -294,13 +294,6 @@ def test_a_restore_blob_of_another_domain_unlocks_nothing(pool: RunningPool, wor
                 )
                 with pytest.raises(InvalidField):
                     client.init_recovery(1, foreign.file)
-        right = blob(proof.azure_security_domain_file, officers, begun)
+        right = restore_blob(proof.azure_security_domain_file, officers[:2], begun.transfer_key)
         assert client.upload_restore_blob(0, begun.attempt_id, right).complete
     pool.await_states(["SERVING"] * 3)
-
-
-def blob(azure_file: bytes, officers: list[TestOfficer], begun: Ceremony) -> bytes:
-    """Return a restore blob for a ceremony."""
-    pairs = [(officer.key, officer.certificate_der) for officer in officers[:2]]
-    certificate = transfer_key.parse_transfer_key(begun.transfer_key)
-    return make_restore_blob(document.parse(azure_file), pairs, certificate)
