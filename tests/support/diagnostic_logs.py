@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import http.client
-import ssl
 from contextlib import closing, suppress
 from datetime import UTC, datetime, timedelta
-from urllib.parse import urlsplit
 
 from tests.support.gateway_client import MANAGEMENT
 from tests.support.running_pool import until
@@ -29,15 +27,10 @@ class Logs:
         body_of(owner.call("PUT", self.setting, {"properties": properties}))
 
     def _hour(self, time):
-        variables = self.owner.variables
-        context = ssl.create_default_context(cafile=variables["SSL_CERT_FILE"])
-        proxy = http.client.HTTPSConnection(
-            urlsplit(variables["HTTPS_PROXY"]).netloc, timeout=90, context=context
-        )
+        proxy = self.owner.tunnel("logs.blob.core.windows.net", seconds=90)
         hour = f"{time:y=%Y/m=%m/d=%d/h=%H}"
         path = f"/insights-logs-auditevent/resourceId={self.id.upper()}/{hour}/m=00/PT1H.json"
         with closing(proxy), suppress(OSError, http.client.HTTPException):
-            proxy.set_tunnel("logs.blob.core.windows.net", 443)
             proxy.request(
                 "GET",
                 path,

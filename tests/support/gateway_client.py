@@ -6,11 +6,12 @@ import base64
 import http.client
 import json
 import ssl
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode, urlsplit
 
-from tests.support.rest_client import Reply
+from tests.support.rest_client import Reply, read_reply
 from tests.support.running_pool import SECONDS_MIN, mhsm
 
 MANAGEMENT = "https://management.azure.com"
@@ -58,14 +59,14 @@ class GatewayClient:
 
     def send(self, method: str, url: str, body: bytes | None = None, headers: Any = ()) -> Reply:
         """Send a request as it is."""
-        target, proxy = urlsplit(url), urlsplit(self.variables["HTTPS_PROXY"])
-        connection = http.client.HTTPSConnection(proxy.netloc, timeout=SECONDS_MIN, context=self._context)
-        connection.set_tunnel(target.netloc, 443, self._proxy_headers)
-        try:
+        target = urlsplit(url)
+        with closing(self.tunnel(target.netloc)) as connection:
             connection.request(method, f"{target.path}?{target.query}", body, dict(headers))
-            response = connection.getresponse()
-            content = response.read()
-            names = {name.lower(): value for name, value in response.getheaders()}
-            return Reply(response.status, names, json.loads(content) if content else None)
-        finally:
-            connection.close()
+            return read_reply(connection.getresponse())
+
+    def tunnel(self, host: str, seconds: float = SECONDS_MIN) -> http.client.HTTPSConnection:
+        """Return a connection through the gateway. Its first request opens it."""
+        proxy = urlsplit(self.variables["HTTPS_PROXY"])
+        connection = http.client.HTTPSConnection(proxy.netloc, timeout=seconds, context=self._context)
+        connection.set_tunnel(host, 443, self._proxy_headers)
+        return connection

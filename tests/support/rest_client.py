@@ -18,8 +18,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from hsm_pool.client import tokens
-from security_domain.azure import document, transfer_key
-from security_domain.azure.restore_blob import make_restore_blob
+from tests.support.ceremony_scripts import restore_blob
 from tests.support.openapi_validation import check_response
 from tests.support.retries import report_retry
 from tests.support.running_pool import RunningPool, TestOfficer, until
@@ -49,6 +48,12 @@ class Reply:
         return str(self.value.get("error", {}).get("code", ""))
 
 
+def read_reply(response: http.client.HTTPResponse) -> Reply:
+    content = response.read()
+    headers = {name.lower(): value for name, value in response.getheaders()}
+    return Reply(response.status, headers, json.loads(content) if content else None)
+
+
 def send(
     port: int,
     ca_file: str,
@@ -71,12 +76,11 @@ def send(
     try:
         connection.request(method, path, body, headers or {})
         response = connection.getresponse()
-        content = response.read()
-        names = {name.lower(): value for name, value in response.getheaders()}
+        reply = read_reply(response)
         if reuse and not response.will_close:
             entry = time.monotonic(), connection
             pooled = _idle.setdefault((port, ca_file), entry) is entry
-        return Reply(response.status, names, json.loads(content) if content else None)
+        return reply
     finally:
         if not pooled:
             connection.close()
@@ -208,6 +212,4 @@ def download_body(officers: Sequence[TestOfficer], required: int) -> dict[str, A
 
 def upload_body(key: Reply, azure_file: str, officers: Sequence[TestOfficer]) -> dict[str, str]:
     """Return the body of an upload for the transfer key of a reply."""
-    pairs = [(officer.key, officer.certificate_der) for officer in officers]
-    certificate = transfer_key.parse_transfer_key(key.value["transfer_key"])
-    return {"value": make_restore_blob(document.parse(azure_file.encode()), pairs, certificate).decode()}
+    return {"value": restore_blob(azure_file.encode(), officers, key.value["transfer_key"]).decode()}

@@ -7,7 +7,7 @@ import json
 import ssl
 from typing import Any
 
-from tests.support.rest_client import Reply, RestClient
+from tests.support.rest_client import Reply, RestClient, read_reply
 from tests.support.running_pool import PoolAccess, until
 
 API_VERSION = "2026-04-01"
@@ -43,10 +43,7 @@ class RestSession:
 
         def attempt() -> Reply | None:
             self._connection.request(method, target, data, headers)
-            response = self._connection.getresponse()
-            content = response.read()
-            names = {name.lower(): value for name, value in response.getheaders()}
-            reply = Reply(response.status, names, json.loads(content) if content else None)
+            reply = read_reply(self._connection.getresponse())
             return None if reply.status in {429, 503} else reply
 
         return until(attempt, 60, f"a response to {method} {path}")

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import http.client
-import ssl
 import subprocess
 import time
 import uuid
 from contextlib import ExitStack, closing, suppress
-from urllib.parse import urlsplit
 
 import pytest
 
@@ -40,10 +38,7 @@ class OpenConnection:
     """A client that keeps its connection, and reconnects after a failure."""
 
     def __init__(self, owner: GatewayClient) -> None:
-        context = ssl.create_default_context(cafile=owner.variables["SSL_CERT_FILE"])
-        proxy = urlsplit(owner.variables["HTTPS_PROXY"]).netloc
-        self._connection = http.client.HTTPSConnection(proxy, timeout=60, context=context)
-        self._connection.set_tunnel(HOST, 443)
+        self._connection = owner.tunnel(HOST, seconds=60)
         self._headers = {"Authorization": f"Bearer {owner.token('https://managedhsm.azure.net')}"}
 
     def region(self) -> str | None:
