@@ -90,16 +90,8 @@ Stored = StoredObject | StoredAccess
 
 def into_parts(everything: Iterable[Stored]) -> list[tuple[Stored, ...]]:
     """Group a pool's keys, roles and other entries into backup parts. An empty pool produces one part."""
-    parts: list[tuple[Stored, ...]] = []
-    part: list[Stored] = []
-    size = 0
-    for stored in (piece for whole in everything for piece in _pieces(whole)):
-        if part and size + stored.size_about > PART_BYTES:
-            parts.append(tuple(part))
-            part, size = [], 0
-        part.append(stored)
-        size += stored.size_about
-    return [*parts, tuple(part)]
+    pieces = (piece for whole in everything for piece in _pieces(whole))
+    return _group(pieces, lambda piece: piece.size_about, PART_BYTES)
 
 
 def _pieces(stored: Stored) -> Iterable[Stored]:
@@ -107,30 +99,33 @@ def _pieces(stored: Stored) -> Iterable[Stored]:
     if isinstance(stored, StoredAccess) or stored.size_about <= limits.KEY_STORED_BYTES_MAX:
         yield stored
         return
-    piece: list[ObjectVersion] = []
-    size = 0
-    for version in stored.versions:
-        if piece and size + estimated_bytes(version) > PART_BYTES:
-            yield StoredObject(stored.record, tuple(piece), split=True)
-            piece, size = [], 0
-        piece.append(version)
-        size += estimated_bytes(version)
-    yield StoredObject(stored.record, tuple(piece), split=True)
+    for versions in _group(stored.versions, estimated_bytes, PART_BYTES):
+        yield StoredObject(stored.record, versions, split=True)
 
 
 def into_batches(everything: Iterable[Stored]) -> list[tuple[Restorable, ...]]:
     """Group the records to restore into batches, each small enough for one store transaction."""
-    batches: list[tuple[Restorable, ...]] = []
-    batch: list[Restorable] = []
-    size = 0
-    for record in (record for stored in everything for record in stored.records):
-        if batch and (len(batch) == BATCH_RECORDS or size + estimated_bytes(record) > BATCH_BYTES):
-            batches.append(tuple(batch))
-            batch, size = [], 0
-        batch.append(record)
-        size += estimated_bytes(record)
+    records: Iterable[Restorable] = (record for stored in everything for record in stored.records)
+    batches = _group(records, estimated_bytes, BATCH_BYTES, BATCH_RECORDS)
     # The last batch also writes the restore record, which may not fit next to a vault with many policies.
-    return [*batches, tuple(batch), *([()] if size > BATCH_BYTES else [])]
+    if sum(map(estimated_bytes, batches[-1])) > BATCH_BYTES:
+        batches.append(())
+    return batches
+
+
+def _group(
+    items: Iterable[R], size_of: Callable[[R], int], bytes_max: int, count_max: int | None = None
+) -> list[tuple[R, ...]]:
+    """Split items, in order, into at least one group. An item above ``bytes_max`` gets its own group."""
+    groups: list[list[R]] = [[]]
+    size = 0
+    for item in items:
+        if groups[-1] and (len(groups[-1]) == count_max or size + size_of(item) > bytes_max):
+            groups.append([])
+            size = 0
+        groups[-1].append(item)
+        size += size_of(item)
+    return [tuple(group) for group in groups]
 
 
 def serialize_part(
