@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 from hsm_pool.common.guids import GUID
 from hsm_pool.common.secret import SecretBytes
-from hsm_pool.errors import InvalidField, VersionsDiffer
+from hsm_pool.errors import InvalidField
 from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.commands import Command, SetPaymentRecord
 from hsm_pool.partition.core.model import PaymentRecord
@@ -90,10 +90,7 @@ class PaymentAdministration:
 
     def _change(self, call: Call, step: Callable[[Ceremonies], Ceremony]) -> Ceremony:
         serving = self._partition.serving()
-        if serving.replica.peers.record_level() < record_levels.PAYMENT:
-            raise VersionsDiffer(
-                "a partition runs a version that does not support the Payment HSM: upgrade it first"
-            )
+        mutations.require_record_level(serving, record_levels.PAYMENT, "the Payment HSM")
         result = Ceremony()
 
         def prepare(record: PaymentRecord | None) -> Command:

@@ -85,7 +85,12 @@ def require_vault_support(serving: Serving, what: str) -> None:
     Raises:
         VersionsDiffer: A partition runs an older version.
     """
-    if serving.replica.peers.record_level() < record_levels.VAULTS_AND_EXTERNAL_KEYS:
+    require_record_level(serving, record_levels.VAULTS_AND_EXTERNAL_KEYS, what)
+
+
+def require_record_level(serving: Serving, level: int, what: str) -> None:
+    """Raise VersionsDiffer, naming the feature ``what``, unless all partitions support ``level``."""
+    if serving.replica.peers.record_level() < level:
         raise VersionsDiffer(f"a partition runs a version that does not support {what}: upgrade it first")
 
 

@@ -13,14 +13,13 @@ from hsm_pool.errors import (
     PoolLocked,
     RegionState,
     VaultNotFound,
-    VersionsDiffer,
 )
 from hsm_pool.partition.audit.record import CheckedAccess
 from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.state import View
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.status import PartitionState
-from hsm_pool.partition.services.pipeline import operations
+from hsm_pool.partition.services.pipeline import mutations, operations
 from hsm_pool.partition.services.pipeline.authorization import Caller
 from hsm_pool.partition.services.pipeline.call import Call, wall_time_ms
 from hsm_pool.partition.services.pipeline.operations import CEREMONY_SERVICE, Load
@@ -139,7 +138,4 @@ def is_testing_pool(partition: Partition) -> bool:
 def _require_testing_pool(partition: Partition) -> None:
     if not is_testing_pool(partition):
         raise NotTestingPool("test controls require a pool that was created with mhsm up --testing")
-    if partition.serving().replica.peers.record_level() < record_levels.TEST_CONTROLS:
-        raise VersionsDiffer(
-            "a partition runs a version that does not support test controls: upgrade it first"
-        )
+    mutations.require_record_level(partition.serving(), record_levels.TEST_CONTROLS, "test controls")

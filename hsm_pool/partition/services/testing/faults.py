@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Final, TypeVar
 
 from hsm_pool import limits
-from hsm_pool.errors import InvalidField, VersionsDiffer
+from hsm_pool.errors import InvalidField
 from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.commands import AddFault, ClearFaults
 from hsm_pool.partition.core.model import Fault
@@ -40,14 +40,11 @@ class Faults:
             VersionsDiffer: A partition runs a version that would ignore a field of the fault.
         """
         fault, serving = checked(fault), self._partition.serving()
-        if fault.failover and serving.replica.peers.record_level() < record_levels.VAULT_FAILOVER:
-            raise VersionsDiffer(
-                "a partition runs a version that does not support vault failover: upgrade it first"
-            )
-        is_narrowed = bool(fault.skip or fault.name)
-        if is_narrowed and serving.replica.peers.record_level() < record_levels.FAULT_OCCURRENCES:
-            raise VersionsDiffer(
-                "a partition runs a version that does not support a fault's skip and name: upgrade it first"
+        if fault.failover:
+            mutations.require_record_level(serving, record_levels.VAULT_FAILOVER, "vault failover")
+        if fault.skip or fault.name:
+            mutations.require_record_level(
+                serving, record_levels.FAULT_OCCURRENCES, "a fault's skip and name"
             )
         described = {
             "effect": fault.effect,

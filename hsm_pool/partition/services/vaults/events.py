@@ -12,7 +12,7 @@ from typing import Final
 from hsm_pool import limits
 from hsm_pool.common.azure import event_feed
 from hsm_pool.common.azure.resource_ids import ResourceId
-from hsm_pool.errors import InvalidField, NotFresh, Overloaded, VaultNotFound, VersionsDiffer
+from hsm_pool.errors import InvalidField, NotFresh, Overloaded, VaultNotFound
 from hsm_pool.partition.core.access import resource_scopes, roles
 from hsm_pool.partition.core.access.azure_rbac import Management
 from hsm_pool.partition.core.commands import SetWatcher
@@ -68,8 +68,8 @@ class VaultEvents:
         serving.replica.read(lambda view: roles.check(view, access), call.deadline)
         if not _WATCHER_NAME.fullmatch(name):
             raise InvalidField("a watcher's name must be 1 to 128 letters, digits and hyphens", field="name")
-        if watching and serving.replica.peers.record_level() < record_levels.EVENTS:
-            raise VersionsDiffer("a partition runs a version that does not support events: upgrade it first")
+        if watching:
+            mutations.require_record_level(serving, record_levels.EVENTS, "events")
         command = SetWatcher(vault, name, watching)
         mutations.commit(serving, call, access, command, mutations.without_response())
         watch = serving.replica.read(lambda view: events.watch_of(view, vault), call.deadline).value
