@@ -120,7 +120,7 @@ def _first_records(settings: PartitionSettings) -> Changes:
             versions_per_key_max=settings.versions_per_key_max,
             testing=settings.testing,
         ),
-        **role_management.initial(_initial_assignments(settings)),
+        **role_management.initial(initial_assignments(settings)),
     }
 
 
@@ -130,7 +130,7 @@ def initial_roles(settings: PartitionSettings) -> list[tuple[str, str]]:
     return given + [(entry.principal_id, entry.role_definition_id) for entry in settings.initial_assignments]
 
 
-def _initial_assignments(settings: PartitionSettings) -> list[RoleAssignment]:
+def initial_assignments(settings: PartitionSettings) -> list[RoleAssignment]:
     return [
         RoleAssignment(str(uuid.uuid4()), principal_id, role_definition_id, roles.WHOLE_POOL)
         for principal_id, role_definition_id in initial_roles(settings)

@@ -13,13 +13,13 @@ from hsm_pool import limits
 from hsm_pool.errors import InvalidField, KeyChanged, MHSMError
 from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.commands import AdvanceVaultPurge, Command, ResetParts, SaveBaseline
-from hsm_pool.partition.core.model import RecordName, RoleAssignment, name_of, request_name, stored_bytes
+from hsm_pool.partition.core.model import RecordName, name_of, request_name, stored_bytes
 from hsm_pool.partition.core.objects import vaults
 from hsm_pool.partition.core.objects.ids import ObjectId, ObjectKind
 from hsm_pool.partition.core.state import Changes, State
 from hsm_pool.partition.core.testing import baseline, faults, reset
 from hsm_pool.partition.deadline import Deadline
-from hsm_pool.partition.runtime.activation import initial_roles
+from hsm_pool.partition.runtime.activation import initial_assignments
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.serving import Serving
 from hsm_pool.partition.services.compat.compatibility import Compatibility
@@ -107,10 +107,7 @@ class Resets:
         state = _current_state(serving, call)
         records = baseline.all_records(state)
         seeded = [record.part for record in records]
-        initial = tuple(
-            RoleAssignment(str(uuid.uuid4()), principal_id, role_definition_id, roles.WHOLE_POOL)
-            for principal_id, role_definition_id in initial_roles(self._partition.settings)
-        )
+        initial = tuple(initial_assignments(self._partition.settings))
         # What was seeded on an advanced clock must not end up in the future.
         offset_ms = max((record.clock_offset_ms for record in records), default=0)
         last = command = ResetParts((), initial, call.caller.principals, offset_ms)
