@@ -52,7 +52,6 @@ class NewCertificate:
     tags: Mapping[str, str] = field(default_factory=dict)
     empty_tags: bool = False
     keep_order: bool = False
-    created_ms: int = 0
 
     @property
     def issuer_common_name(self) -> str | None:
@@ -99,7 +98,7 @@ def versions(keys: PoolKeys, new: NewCertificate, now_ms: int) -> tuple[ObjectVe
             enabled=new.enabled and is_issued,
             not_before_ms=times[0],
             expires_ms=times[1],
-            created_ms=new.created_ms or now_ms,
+            created_ms=now_ms,
             updated_ms=now_ms,
             tags=new.tags,
             empty_tags=new.empty_tags,
