@@ -233,12 +233,12 @@ class _Builder:
             self._directory(self._building / prefix / Path(ADMISSION_POLICY).parent)
         self._write(f"{operators}pki/client-ca.key", planes.client.key_pem)
         for name in ("administrator", "application"):
-            self._identity(f"{operators}clients/{name}", planes.client, f"client/{name}", planes.client)
+            self._identity(f"{operators}clients/{name}", planes.client, f"client/{name}")
         for index in range(PARTITIONS):
             self._node(index)
         self._fabric()
         if self._new.primary:
-            self._identity("link/link", planes.client, f"client/{region.LINK_CLIENT}", planes.client)
+            self._identity("link/link", planes.client, f"client/{region.LINK_CLIENT}")
             self._copy_firmware(self._new.primary)
         elif self._new.tokens == "development":
             for index in range(PARTITIONS if self._machines else 1):
@@ -296,7 +296,7 @@ class _Builder:
             prefix, name = self._machine_prefix(index), machines.client(index)
             self._write_json(f"{prefix}pool.json", common | {"machine": index})
             # This client has no role; the machine uses it only to query partition status.
-            self._identity(f"{prefix}clients/{name}", client, f"client/{name}", client)
+            self._identity(f"{prefix}clients/{name}", client, f"client/{name}")
         prefix = self._operators_directory()
         self._write_json(f"{prefix}pool.json", common | {"machine": None})
         connection = operators_connection(machines, common, self._partitions[0], secret, pin)
@@ -335,7 +335,6 @@ class _Builder:
         name: str,
         issuer: Authority,
         path: str,
-        trusted: Authority,
         *,
         server_on: int | None = None,
         server_name: str = "",
@@ -345,9 +344,8 @@ class _Builder:
 
         Args:
             name: The path of the files, without a suffix.
-            issuer: The CA that signs the certificate.
+            issuer: The CA that signs the certificate. The identity also uses it to verify its peers.
             path: The path part of the SPIFFE URI.
-            trusted: The CA that this identity uses to verify its peers.
             server_on: For a server certificate, the index of the node that runs the server. None for a client
                 certificate.
             server_name: An additional DNS name for a server.
@@ -363,7 +361,7 @@ class _Builder:
         return Identity(
             certificate_file=self._write(f"{name}.crt", certificate),
             key_file=self._write(f"{name}.key", key),
-            ca_file=self._write(f"{name}-trusted.crt", trusted.certificate_pem),
+            ca_file=self._write(f"{name}-trusted.crt", issuer.certificate_pem),
         )
 
     def _node(self, index: int) -> None:
@@ -393,23 +391,21 @@ class _Builder:
                 f"{base}/pki/client",
                 planes.client,
                 me,
-                planes.client,
                 server_on=index,
                 server_name=VAULT_HOSTS,
                 # A single-machine pool renews this certificate when it starts.
                 validity=POOL_VALIDITY if self._machines else SHORT_VALIDITY,
             ),
-            peer_plane=self._identity(f"{base}/pki/peer", planes.peer, me, planes.peer, server_on=index),
+            peer_plane=self._identity(f"{base}/pki/peer", planes.peer, me, server_on=index),
             fabric_plane=self._identity(
                 f"{base}/pki/fabric",
                 planes.fabric,
                 me,
-                planes.fabric,
                 server_on=index,
                 # The controller verifies this name, because its commands do not name their target.
                 server_name=f"partition-{index}.{self._pool_id}",
             ),
-            node_plane=self._identity(f"{base}/pki/node", planes.node, me, planes.node, server_on=index),
+            node_plane=self._identity(f"{base}/pki/node", planes.node, me, server_on=index),
             peers=tuple(
                 Peer(i, self._endpoint(i, self._ports[i].peer), self._endpoint(i, self._ports[i].node))
                 for i in range(PARTITIONS)
@@ -463,7 +459,7 @@ class _Builder:
             partition_lock_file=str(final / "partition" / "lock"),
             incarnation_file=str(final / "partition" / "incarnation"),
             log_directory=str(final / "logs"),
-            identity=self._identity(f"{base}/pki/agent", planes.node, f"node/{index}", planes.node),
+            identity=self._identity(f"{base}/pki/agent", planes.node, f"node/{index}"),
             peer_node_endpoints=tuple(peer.node_endpoint for peer in partition.peers),
             store_member=None if self._new.external_store else self._member(index),
             firmware=partition.firmware,
@@ -492,7 +488,6 @@ class _Builder:
                 f"{self._machine_prefix(index)}nodes/{index}/pki/store-client",
                 self._planes.store_client,
                 f"partition/{index}",
-                self._planes.store_client,
             ),
             prefix=prefix,
             member_peer_urls=tuple(self._peer_url(i) for i in range(PARTITIONS)),
@@ -513,11 +508,9 @@ class _Builder:
             initial_cluster=",".join(f"member-{i}={self._peer_url(i)}" for i in range(PARTITIONS)),
             cluster_token=self._pool_id,
             client_identity=self._identity(
-                f"{base}/pki/store-server", planes.store_client, me, planes.store_client, server_on=index
+                f"{base}/pki/store-server", planes.store_client, me, server_on=index
             ),
-            peer_identity=self._identity(
-                f"{base}/pki/store-peer", planes.store_peer, me, planes.store_peer, server_on=index
-            ),
+            peer_identity=self._identity(f"{base}/pki/store-peer", planes.store_peer, me, server_on=index),
             quota_bytes=limits.STORE_QUOTA_BYTES,
         )
 
@@ -590,7 +583,7 @@ class _Builder:
             endpoint=self._endpoint(index, self._cloud_port),
             issuer=f"https://{self._issuer}",
             audience=AUDIENCE,
-            identity=self._identity(f"{base}/issuer", client, "token-issuer", client, server_on=index),
+            identity=self._identity(f"{base}/issuer", client, "token-issuer", server_on=index),
         )
         self._write(f"{base}/token-issuer.json", settings_module.dump(issuer).encode())
         for name, key in ((SIGNING_KEY, self._signing_key), (ATTESTATION_KEY, self._attestation_key)):
@@ -598,7 +591,7 @@ class _Builder:
 
     def _fabric(self) -> None:
         base, plane = f"{self._machine_prefix(0)}fabric", self._planes.fabric
-        identity = self._identity(f"{base}/controller", plane, "fabric", plane)
+        identity = self._identity(f"{base}/controller", plane, "fabric")
         fabric = {
             "pool_id": self._pool_id,
             "partitions": [

@@ -183,19 +183,18 @@ def _tokens(stored: _Stored, wanted: NewPool) -> None:
     """
     known = stored.partitions[0]["tokens"]
     current = "none" if known is None else "development" if stored.has_own_issuer else known["issuer"]
-    if not isinstance(wanted.tokens, ExternalIssuer):
-        if current != (wanted.tokens or "none"):
-            raise ImmutableOption(
-                "--token-issuer", f"this pool was created with {current} as its token issuer"
-            )
-        return
+    conflict = ImmutableOption("--token-issuer", f"this pool was created with {current} as its token issuer")
     own = wanted.tokens
+    if not isinstance(own, ExternalIssuer):
+        if current != (own or "none"):
+            raise conflict
+        return
     if (
         stored.has_own_issuer
         or known is None
         or (known["issuer"], known["audience"]) != (own.issuer, own.audience)
     ):
-        raise ImmutableOption("--token-issuer", f"this pool was created with {current} as its token issuer")
+        raise conflict
     if source := own.key_source():
         stored.pool[POOL_FIELD] = asdict(source)
     else:
