@@ -15,19 +15,13 @@ from hsm_pool import limits
 from hsm_pool.common.keys.key_kinds import Curve, KeyOperation
 from hsm_pool.pkcs11.constants import Attribute, KeyType, ObjectClass, ReturnValue
 from hsm_pool.pkcs11.encoding import Template
-from hsm_pool.pkcs11.objects import CURVES, FIXED_TAG, ID_TAG, LABEL_TAG, SESSION_TAG, USES
+from hsm_pool.pkcs11.objects import CURVE_CLASSES, CURVES, FIXED_TAG, ID_TAG, LABEL_TAG, SESSION_TAG, USES
 from hsm_pool.pkcs11.refusals import Refused
 from security_domain import rsa_keys
 from security_domain.errors import UnreadableFile
 
 _NOT_ALPHANUMERIC: Final = re.compile(r"[^0-9A-Za-z]+")
 _SUFFIX_BYTES: Final = 4
-CURVE_CLASSES: Final[dict[Curve, type[ec.EllipticCurve]]] = {
-    Curve.P256: ec.SECP256R1,
-    Curve.P384: ec.SECP384R1,
-    Curve.P521: ec.SECP521R1,
-    Curve.P256K: ec.SECP256K1,
-}
 _OPERATIONS_BY_TYPE: Final[dict[int, frozenset[KeyOperation]]] = {
     KeyType.RSA: frozenset(USES.values()),
     KeyType.EC: frozenset({KeyOperation.SIGN, KeyOperation.VERIFY}),

@@ -52,7 +52,13 @@ CURVES: Final[dict[bytes, Curve]] = {
     bytes.fromhex("06052b8104000a"): Curve.P256K,
 }
 """Curves by CKA_EC_PARAMS value, which is the DER-encoded object identifier."""
-_PARAMETERS: Final = {curve: parameters for parameters, curve in CURVES.items()}
+CURVE_CLASSES: Final[dict[Curve, type[ec.EllipticCurve]]] = {
+    Curve.P256: ec.SECP256R1,
+    Curve.P384: ec.SECP384R1,
+    Curve.P521: ec.SECP521R1,
+    Curve.P256K: ec.SECP256K1,
+}
+_PARAMETERS: Final = {CURVE_CLASSES[curve]().name: parameters for parameters, curve in CURVES.items()}
 _PRIVATE_USES: Final = {
     Attribute.DECRYPT: KeyOperation.DECRYPT,
     Attribute.SIGN: KeyOperation.SIGN,
@@ -65,20 +71,21 @@ _PUBLIC_USES: Final = {
 }
 USES: Final = {**_PRIVATE_USES, **_PUBLIC_USES}
 """The pool key operation that corresponds to each usage attribute."""
-_NEVER: Final[Template] = {
+_KEY_DEFAULTS: Final[Template] = {
     # Use key attestation, not these attributes, to prove that a key was generated in the pool.
     Attribute.LOCAL: False,
     Attribute.NEVER_EXTRACTABLE: False,
     Attribute.ALWAYS_SENSITIVE: False,
     Attribute.DERIVE: False,
     Attribute.KEY_GEN_MECHANISM: UNAVAILABLE,  # the standard's value whenever CKA_LOCAL is false
+    Attribute.START_DATE: b"",
+    Attribute.END_DATE: b"",
 }
 _STORAGE_DEFAULTS: Final[Template] = {
     Attribute.MODIFIABLE: True,
     Attribute.COPYABLE: True,
     Attribute.DESTROYABLE: True,
 }
-_KEY_DEFAULTS: Final[Template] = {**_NEVER, Attribute.START_DATE: b"", Attribute.END_DATE: b""}
 _CLASS_DEFAULTS: Final[dict[object, Template]] = {
     ObjectClass.PUBLIC_KEY: {
         **_KEY_DEFAULTS,
@@ -190,7 +197,6 @@ def objects_of(key: keys_pb2.Key) -> list[TokenObject]:
         Attribute.START_DATE: _date(key.attributes, "not_before"),
         Attribute.END_DATE: _date(key.attributes, "expires"),
         Attribute.UNIQUE_ID: key.name.encode(),
-        **_NEVER,
     }
     protected = {**shared, Attribute.PRIVATE: True, Attribute.SENSITIVE: True, Attribute.EXTRACTABLE: False}
     protected[Attribute.ALWAYS_AUTHENTICATE] = False
@@ -245,7 +251,7 @@ def public_attributes(der: bytes) -> Template:
     point = key.public_bytes(Encoding.X962, PublicFormat.UncompressedPoint)
     return common | {
         Attribute.KEY_TYPE: KeyType.EC,
-        Attribute.EC_PARAMS: _PARAMETERS[_CURVE_NAMES[key.curve.name]],
+        Attribute.EC_PARAMS: _PARAMETERS[key.curve.name],
         Attribute.EC_POINT: _octet_string(point),
     }
 
@@ -314,10 +320,4 @@ _KINDS: Final[dict[int, KeyType]] = {
     PoolKeyType.RSA: KeyType.RSA,
     PoolKeyType.EC: KeyType.EC,
     PoolKeyType.OCT: KeyType.AES,
-}
-_CURVE_NAMES: Final = {
-    "secp256r1": Curve.P256,
-    "secp384r1": Curve.P384,
-    "secp521r1": Curve.P521,
-    "secp256k1": Curve.P256K,
 }

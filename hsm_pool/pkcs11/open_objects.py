@@ -14,8 +14,8 @@ from cryptography.x509 import InvalidVersion, load_der_x509_certificate
 
 from hsm_pool.pkcs11.constants import Attribute, KeyType, ObjectClass, ReturnValue
 from hsm_pool.pkcs11.encoding import Template
-from hsm_pool.pkcs11.key_templates import CURVE_CLASSES, bytes_attribute, curve_of
-from hsm_pool.pkcs11.objects import certificate_attributes, public_attributes, with_defaults
+from hsm_pool.pkcs11.key_templates import bytes_attribute, curve_of
+from hsm_pool.pkcs11.objects import CURVE_CLASSES, certificate_attributes, public_attributes, with_defaults
 from hsm_pool.pkcs11.refusals import Refused
 from security_domain.errors import UnreadableFile
 

@@ -120,16 +120,18 @@ class User:
         label tag. The tag signals that other keys may have the same label (see :meth:`_tags`).
         """
         label = key_templates.bytes_attribute(template, Attribute.LABEL).decode(errors="replace")
-        if _NAME.fullmatch(label):
-            try:
-                key = self.pool.get_key(f"{self._prefix}keys/{label}")
-            except (KeyNotFound, KeySoftDeleted):
-                pass
-            else:
+        if key := self._key_without_label_tag(label):
+            yield key
+        else:
+            yield from self.pool.list_keys(vault=self.vault)
+
+    def _key_without_label_tag(self, name: str) -> keys_pb2.Key | None:
+        if _NAME.fullmatch(name):
+            with contextlib.suppress(KeyNotFound, KeySoftDeleted):
+                key = self.pool.get_key(f"{self._prefix}keys/{name}")
                 if LABEL_TAG not in key.tags:
-                    yield key
-                    return
-        yield from self.pool.list_keys(**self._vault_argument)
+                    return key
+        return None
 
     def _certificates(self) -> Iterator[TokenObject]:
         for listed in self.pool.list_certificates(self.vault):
@@ -202,7 +204,7 @@ class User:
             tags = self._tags(public | private, name) | extra_tags
             try:
                 return objects_of(
-                    create(name, tags=tags, key_attributes=dates, must_not_exist=True, **self._vault_argument)
+                    create(name, tags=tags, key_attributes=dates, must_not_exist=True, vault=self.vault)
                 )
             except KeyExists:
                 name = key_templates.with_random_suffix(name)
@@ -247,13 +249,8 @@ class User:
         if before is None and SESSION_TAG in tags:
             tags[SESSION_TAG] = self.session_keys.tag_for(self.name, self.vault)
         label = tags.get(LABEL_TAG, "")
-        if label != name and _NAME.fullmatch(label):
-            try:
-                other = self.pool.get_key(f"{self._prefix}keys/{label}")
-            except (KeyNotFound, KeySoftDeleted):
-                return tags
-            if LABEL_TAG not in other.tags:
-                self.pool.update_key(other.name, tags={**other.tags, LABEL_TAG: label})
+        if label != name and (other := self._key_without_label_tag(label)):
+            self.pool.update_key(other.name, tags={**other.tags, LABEL_TAG: label})
         return tags
 
     def _is_taken(self, name: str) -> bool:
@@ -323,7 +320,7 @@ class User:
         material, replacements = stored.get_bytes(Attribute.PUBLIC_KEY_INFO), Replacements([stored])
         with contextlib.suppress(PermissionDenied, ManagedByCertificate):
             for key in [
-                key for key in self.pool.list_keys(**self._vault_argument) if key.public_key_der == material
+                key for key in self.pool.list_keys(vault=self.vault) if key.public_key_der == material
             ]:
                 if any(replacements.hides(half) and half.is_destroyable for half in objects_of(key)):
                     self._hide_public_half(key)
@@ -337,20 +334,16 @@ class User:
     def delete_orphaned_keys(self, tag: str) -> None:
         """Delete and purge the session keys that a server left behind. ``tag`` identifies that server."""
         with contextlib.suppress(PermissionDenied, PurgeProtected, VaultNotFound):
-            for key in list(self.pool.list_keys(**self._vault_argument)):
+            for key in list(self.pool.list_keys(vault=self.vault)):
                 if key.tags.get(SESSION_TAG) == tag:
                     self.pool.delete_key(_without_version(key.name))
-            for deleted in list(self.pool.list_deleted_keys(**self._vault_argument)):
+            for deleted in list(self.pool.list_deleted_keys(vault=self.vault)):
                 if deleted.key.tags.get(SESSION_TAG) == tag:
                     self.pool.purge_deleted_key(_without_version(deleted.key.name))
 
     @property
     def _prefix(self) -> str:
         return f"vaults/{self.vault}/" if self.vault else ""
-
-    @property
-    def _vault_argument(self) -> dict[str, Any]:
-        return {"vault": self.vault} if self.vault else {}
 
 
 def check_change(found: TokenObject, template: Template) -> None:
