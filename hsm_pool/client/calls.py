@@ -523,14 +523,7 @@ def encrypt(
         additional_data: Additional authenticated data, for AES-GCM.
         initialization_vector: A 16-byte IV, only for AES-CBC. The pool generates the IV for AES-GCM.
     """
-    item = message(
-        crypto_pb2.Plaintext,
-        plaintext=plaintext,
-        additional_data=additional_data,
-        initialization_vector=initialization_vector,
-    )
-    request = message(crypto_pb2.EncryptRequest, name=resource_name(name), algorithm=algorithm, items=[item])
-    return _crypto("Encrypt", request, lambda response: response.items[0])
+    return _single(encrypt_batch(name, algorithm, [(plaintext, additional_data, initialization_vector)]))
 
 
 @client_method
