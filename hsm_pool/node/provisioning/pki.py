@@ -18,6 +18,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from hsm_pool.common.keys.key_usage import key_usage
 from hsm_pool.common.settings import is_address
 
 POOL_VALIDITY = timedelta(days=36_525)
@@ -51,7 +52,7 @@ class Authority:
         builder = (
             _builder(name, name, self._key.public_key(), validity)
             .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-            .add_extension(_key_usage(sign_certificates=True), critical=True)
+            .add_extension(key_usage(signs_certificates=True), critical=True)
             .add_extension(x509.SubjectKeyIdentifier.from_public_key(self._key.public_key()), critical=False)
         )
         if domains:
@@ -120,7 +121,6 @@ class Authority:
         uri: str,
         *,
         server: bool = False,
-        server_name: str = "",
         hosts: Sequence[str] = (),
         client: bool = True,
         validity: timedelta = POOL_VALIDITY,
@@ -128,14 +128,11 @@ class Authority:
         """Generate a private key and issue a certificate for it. Return (certificate PEM, key PEM).
 
         ``uri`` identifies the holder, and is the only URI subject alternative name. A ``server`` certificate
-        is valid for localhost and 127.0.0.1, and also for ``server_name`` and the addresses and names in
-        ``hosts``.
+        is valid for localhost and 127.0.0.1, and also for the addresses and names in ``hosts``.
         """
         names: list[x509.GeneralName] = [x509.UniformResourceIdentifier(uri)]
         if server:
             names += [x509.DNSName("localhost"), x509.IPAddress(IPv4Address("127.0.0.1"))]
-        if server_name:
-            names.append(x509.DNSName(server_name))
         names += [
             x509.IPAddress(IPv4Address(host)) if is_address(host) else x509.DNSName(host) for host in hosts
         ]
@@ -176,7 +173,7 @@ class Authority:
             builder = builder.add_extension(x509.ExtendedKeyUsage(usages), critical=False)
         certificate = (
             builder.add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-            .add_extension(_key_usage(sign_certificates=False), critical=True)
+            .add_extension(key_usage(signs_certificates=False), critical=True)
             .add_extension(x509.SubjectAlternativeName(names), critical=False)
             .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
             .add_extension(
@@ -213,18 +210,4 @@ def _builder(
         .serial_number(x509.random_serial_number())
         .not_valid_before(now - backdated)
         .not_valid_after(now + validity)
-    )
-
-
-def _key_usage(*, sign_certificates: bool) -> x509.KeyUsage:
-    return x509.KeyUsage(
-        digital_signature=not sign_certificates,
-        content_commitment=False,
-        key_encipherment=False,
-        data_encipherment=False,
-        key_agreement=False,
-        key_cert_sign=sign_certificates,
-        crl_sign=sign_certificates,
-        encipher_only=False,
-        decipher_only=False,
     )

@@ -44,8 +44,7 @@ def renew(directory: Path, pool_id: str, nodes: Iterable[int], address: str = ""
         certificate, private_key = authority.issue(
             uri,
             server=True,
-            server_name=VAULT_HOSTS,
-            hosts=[address] if address else [],
+            hosts=[VAULT_HOSTS, address] if address else [VAULT_HOSTS],
             validity=SHORT_VALIDITY,
         )
         # Write the key first: after a crash in between, the old certificate triggers another renewal.

@@ -310,7 +310,7 @@ def test_pool_certificates_do_not_expire_during_the_pools_lifetime(tmp_path: Pat
     authority = Authority.load(*((pool / f"pki/client-ca.{kind}").read_bytes() for kind in ("crt", "key")))
     for days, renewed in ((824, False), (300, True), (0, True)):
         ends = timedelta(days=days, hours=1)
-        pem, _ = authority.issue("urn:p", server=True, server_name=VAULT_HOSTS, validity=ends)
+        pem, _ = authority.issue("urn:p", server=True, hosts=[VAULT_HOSTS], validity=ends)
         for file in shown:
             file.write_bytes(pem)
         renew(pool, pool_id, range(3))
