@@ -5,7 +5,6 @@ The polling runs in one background thread, and only while a browser is showing t
 
 from __future__ import annotations
 
-import contextlib
 import http.client
 import re
 import threading
@@ -21,10 +20,10 @@ from hsm_pool.client.connection import Connection, PartitionConnection
 from hsm_pool.client.region_pair import Status
 from hsm_pool.common.files.regular_files import read_own_file
 from hsm_pool.common.health.member_health import MemberHealth
-from hsm_pool.common.network import metrics_address
 from hsm_pool.common.process.threads import try_start
 from hsm_pool.console.clients import ADMINISTRATOR, Clients
 from hsm_pool.console.problems import EXPECTED, Problem, problem_of
+from hsm_pool.node.readiness import read_metrics
 from hsm_pool.status import inspection, redundancy
 from hsm_pool.status.findings import Finding
 from hsm_pool.status.partitions import process_state
@@ -55,7 +54,7 @@ _STORE_STATES: Final = {
     MemberHealth.NO_QUORUM: "without a quorum",
     MemberHealth.UNREACHABLE: "unreachable",
 }
-_METRIC = re.compile(rb"^mhsm_service_api_latency_milliseconds_(count|sum)\{.*\} (\S+)$", re.MULTILINE)
+_METRIC = re.compile(r"^mhsm_service_api_latency_milliseconds_(count|sum)\{.*\} (\S+)$", re.MULTILINE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -331,10 +330,8 @@ class _Meter:
 def _scrape(endpoint: str) -> tuple[float, float] | None:
     """Read a partition's request count and total latency (ms); return None if it does not respond."""
     try:
-        with contextlib.closing(http.client.HTTPConnection(endpoint, timeout=_CALL_SECONDS)) as metrics:
-            metrics.request("GET", metrics_address.LOCAL_PATH)
-            samples = _METRIC.findall(metrics.getresponse().read(_FILE_BYTES_MAX))
-        count, total = (sum(float(v) for name, v in samples if name == part) for part in (b"count", b"sum"))
+        samples = _METRIC.findall(read_metrics(endpoint, _CALL_SECONDS))
+        count, total = (sum(float(v) for name, v in samples if name == part) for part in ("count", "sum"))
     except (OSError, ValueError, http.client.HTTPException):
         return None
     return count, total

@@ -61,10 +61,10 @@ def problems(directory: Path) -> list[str]:
     return found or ["no partition runs from this directory"]
 
 
-def read_metrics(endpoint: str) -> str:
-    with closing(http.client.HTTPConnection(endpoint, timeout=_TIMEOUT_SECONDS)) as connection:
+def read_metrics(endpoint: str, timeout_seconds: float = _TIMEOUT_SECONDS) -> str:
+    with closing(http.client.HTTPConnection(endpoint, timeout=timeout_seconds)) as connection:
         connection.request("GET", metrics_address.LOCAL_PATH)
-        return connection.getresponse().read(_METRICS_BYTES_MAX).decode()
+        return connection.getresponse().read(_METRICS_BYTES_MAX).decode(errors="replace")
 
 
 def main() -> int:

@@ -19,12 +19,12 @@ from hsm_pool.client.connection import Connection, NoConnection, load_connection
 from hsm_pool.client.pool import Pool
 from hsm_pool.client.transport import channels
 from hsm_pool.client.waiting import attempts, wait_until
-from hsm_pool.common.network import metrics_address
 from hsm_pool.common.network.inner_channels import DIRECT
 from hsm_pool.common.process import interpreter
 from hsm_pool.errors import MHSMError
 from hsm_pool.node.process_control.process_facts import signal_own
 from hsm_pool.node.process_control.processes import is_running
+from hsm_pool.node.readiness import read_metrics
 from hsm_pool.tools.harness import operator_command
 from hsm_pool.tools.harness.interruption import defer_signals
 from mhsm.enclave.v1 import enclave_pb2
@@ -41,7 +41,6 @@ _POLL_SECONDS: Final = 0.01
 """The resolution of the durations that the demo and the benchmarks report."""
 RECOVERY_SECONDS: Final = 120.0
 """How long the pool may take to recover fully. The limit allows for slow machines."""
-_METRICS_BYTES_MAX: Final = 16 * 1024 * 1024
 _STANDBY: Final = re.compile(r"^mhsm_standby 1(\.0)?$", re.MULTILINE)
 
 
@@ -197,7 +196,7 @@ class LocalPool:
             endpoints = [e.metrics_endpoint for e in entries if e.is_here and e.metrics_endpoint]
             if len(endpoints) < len(PARTITIONS):
                 return None
-            return all(_STANDBY.search(_metrics(endpoint)) for endpoint in endpoints)
+            return all(_STANDBY.search(read_metrics(endpoint, _STATUS_SECONDS)) for endpoint in endpoints)
         except (NoConnection, OSError, http.client.HTTPException):
             return False
 
@@ -243,12 +242,6 @@ def status_of(client: Pool, index: int) -> pool_pb2.GetPartitionStatusResponse |
 def serves(status: pool_pb2.GetPartitionStatusResponse | None) -> bool:
     """Return whether a partition is in the SERVING state and has a valid lease."""
     return bool(status and status.fresh and status.state == enclave_pb2.PARTITION_STATE_SERVING)
-
-
-def _metrics(endpoint: str) -> str:
-    with contextlib.closing(http.client.HTTPConnection(endpoint, timeout=_STATUS_SECONDS)) as connection:
-        connection.request("GET", metrics_address.LOCAL_PATH)
-        return connection.getresponse().read(_METRICS_BYTES_MAX).decode(errors="replace")
 
 
 def _process_ids(connection: Connection) -> Iterator[int | None]:

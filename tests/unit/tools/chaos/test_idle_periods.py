@@ -204,13 +204,13 @@ def test_a_run_in_which_the_pool_never_slept_is_inconclusive(asleep: list[bool |
 def test_sleep_is_unknown_on_simulated_hosts(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """Their partitions look local, but the metrics ports are in other network namespaces."""
 
-    def refuse(_endpoint: str) -> str:
+    def refuse(*_) -> str:
         raise ConnectionRefusedError
 
     connection = SimpleNamespace(partitions=[SimpleNamespace(is_here=True, metrics_endpoint="loopback")] * 3)
     monkeypatch.setattr(under_test.PoolUnderTest, "connection", connection)
     monkeypatch.setattr(PoolOnHosts, "connection", connection)
-    monkeypatch.setattr("hsm_pool.tools.harness.local_pool._metrics", refuse)
+    monkeypatch.setattr("hsm_pool.tools.harness.local_pool.read_metrics", refuse)
     assert under_test.PoolUnderTest(tmp_path).is_asleep() is False
     assert PoolOnHosts(MachineSet(tmp_path)).is_asleep() is None
 
