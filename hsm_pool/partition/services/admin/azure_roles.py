@@ -8,7 +8,7 @@ from typing import Final, TypeVar
 
 from hsm_pool import limits
 from hsm_pool.common.azure.resource_ids import ResourceId, contains
-from hsm_pool.errors import InvalidField, RoleDefinitionNotFound, VaultExists, VersionsDiffer
+from hsm_pool.errors import InvalidField, RoleDefinitionNotFound, VaultExists
 from hsm_pool.partition.audit.record import RoleChange
 from hsm_pool.partition.core.access import azure_rbac, azure_roles, resource_scopes, role_management, roles
 from hsm_pool.partition.core.access.vault_access import VAULT_ROLES
@@ -177,7 +177,4 @@ class AzureRoles:
 
 def require_support(serving: Serving) -> None:
     """Raise VersionsDiffer unless every partition enforces Azure RBAC's scopes and roles."""
-    if serving.replica.peers.record_level() < record_levels.RESOURCE_MANAGER:
-        raise VersionsDiffer(
-            "a partition runs a version that does not support Resource Manager's roles: upgrade it first"
-        )
+    mutations.require_record_level(serving, record_levels.RESOURCE_MANAGER, "Resource Manager's roles")

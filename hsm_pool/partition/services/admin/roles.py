@@ -9,7 +9,7 @@ from typing import TypeVar
 
 from hsm_pool import limits
 from hsm_pool.common.guids import GUID
-from hsm_pool.errors import InvalidField, VersionsDiffer
+from hsm_pool.errors import InvalidField
 from hsm_pool.partition.audit.record import RoleChange
 from hsm_pool.partition.core.access import conditions, resource_scopes, role_management, roles
 from hsm_pool.partition.core.access.vault_access import VAULT_ROLES
@@ -147,10 +147,7 @@ class Roles:
             conditions.validate(new.condition)
             extended = conditions.is_extended(new.condition)
             level = record_levels.EXTENDED_CONDITIONS if extended else record_levels.ROLE_CONDITIONS
-            if serving.replica.peers.record_level() < level:
-                raise VersionsDiffer(
-                    "a partition runs a version that does not support this condition: upgrade it first"
-                )
+            mutations.require_record_level(serving, level, "this condition")
             assignment = replace(assignment, condition=new.condition)
         if assignment.role_definition_id == roles.EKM_ADMINISTRATOR.role_definition_id:
             _require_ekm_support(serving)
@@ -237,11 +234,9 @@ class Roles:
 
 
 def _require_ekm_support(serving: Serving) -> None:
-    if serving.replica.peers.record_level() < record_levels.EKM_ADMINISTRATOR:
-        raise VersionsDiffer(
-            "a partition runs a version that does not support the EKM Administrator role or its data "
-            "actions: upgrade it first"
-        )
+    mutations.require_record_level(
+        serving, record_levels.EKM_ADMINISTRATOR, "the EKM Administrator role or its data actions"
+    )
 
 
 def _for_role(access: roles.Access, role_definition_id: str) -> roles.Access:
