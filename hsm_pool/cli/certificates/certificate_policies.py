@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ipaddress
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -15,6 +14,7 @@ from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.input_files import errors_for_file, read_value
 from hsm_pool.cli.common.options import EXISTING_FILE, collect, combine
 from hsm_pool.common.azure.request_schema import Fields
+from hsm_pool.common.network.addresses import is_ip_address
 from hsm_pool.partition.core.certificates.certificate_policy_fields import (
     AZ_NAMES,
     POLICY,
@@ -178,19 +178,11 @@ def _x509_props(
         # The option replaces host names and addresses; email addresses, UPNs and URIs stay.
         sans = {
             **_object(file_props, "sans"),
-            "dns_names": [name for name in dns_names if not _is_address(name)],
-            "ipAddresses": [name for name in dns_names if _is_address(name)],
+            "dns_names": [name for name in dns_names if not is_ip_address(name)],
+            "ipAddresses": [name for name in dns_names if is_ip_address(name)],
         }
         props["sans"] = {kind: names for kind, names in sans.items() if names or not new}
     return props
-
-
-def _is_address(name: str) -> bool:
-    try:
-        ipaddress.ip_address(name)
-    except ValueError:
-        return False
-    return True
 
 
 def _normalize_names(value: Any, fields: Fields) -> Any:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ipaddress
 import re
 import ssl
 import urllib.parse
@@ -12,6 +11,7 @@ from typing import Any, Final, NamedTuple
 
 from hsm_pool.client.backups import MANIFEST, STARTED, UNREADABLE
 from hsm_pool.client.locations import was_written
+from hsm_pool.common.network.addresses import is_ip_address
 from hsm_pool.errors import InvalidField, KeyExists
 
 _CONNECT_SECONDS: Final = 10
@@ -157,7 +157,7 @@ def parse_url(url: str) -> BlobAddress:
     except (ValueError, KeyError):
         raise _invalid_url("with the scheme https or http, and a valid host and port") from None
     segments = [part for part in urllib.parse.unquote(parts.path).split("/") if part]
-    in_path = 1 if _is_address(host) else 0
+    in_path = 1 if host == "localhost" or is_ip_address(host) else 0
     if parts.query:
         raise _invalid_url("without a query: pass the SAS in token instead")
     if parts.fragment:
@@ -176,16 +176,6 @@ def _invalid_url(requirement: str) -> InvalidField:
     return InvalidField(
         f"storageResourceUri must be a blob container URL {requirement}", field="storageResourceUri"
     )
-
-
-def _is_address(host: str) -> bool:
-    if host == "localhost":
-        return True
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    return True
 
 
 @contextmanager

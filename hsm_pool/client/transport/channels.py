@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import ipaddress
 from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
@@ -17,6 +16,7 @@ from hsm_pool.client import real_clock
 from hsm_pool.client.connection import ClientIdentity, Connection, NoClient, NotAClientDirectory
 from hsm_pool.client.errors import PoolUnreachable
 from hsm_pool.common.network import keepalive
+from hsm_pool.common.network.addresses import is_loopback
 from hsm_pool.common.network.inner_channels import DIRECT
 
 T = TypeVar("T")
@@ -76,11 +76,7 @@ def open_channels(
 def options_for(endpoint: str) -> tuple[tuple[str, int], ...]:
     """Return the gRPC channel options for host:port. For a loopback address, they disable HTTP proxies."""
     host = endpoint.rpartition(":")[0].strip("[]")
-    try:
-        local = ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        local = host.lower() == "localhost"
-    return (*OPTIONS, DIRECT) if local else OPTIONS
+    return (*OPTIONS, DIRECT) if is_loopback(host.lower()) else OPTIONS
 
 
 def credentials(connection: Connection, client: str) -> grpc.ChannelCredentials:

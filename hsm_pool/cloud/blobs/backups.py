@@ -14,9 +14,8 @@ import json
 import re
 import secrets
 from collections.abc import Callable
-from contextlib import closing, suppress
+from contextlib import closing
 from dataclasses import asdict, dataclass, field
-from ipaddress import ip_address
 from itertools import product
 from pathlib import Path
 from typing import Final
@@ -38,6 +37,7 @@ from hsm_pool.common.azure.isolated_addresses import is_isolated
 from hsm_pool.common.azure.resource_ids import SUBSCRIPTION_KEY
 from hsm_pool.common.files.atomic_write import write_atomically
 from hsm_pool.common.json_fields import JsonFields
+from hsm_pool.common.network.addresses import is_loopback
 from hsm_pool.data_directory.cloud_settings import BLOB_DOMAIN, LOOPBACK
 
 PATH: Final = "/backup-route?"
@@ -139,7 +139,7 @@ class BackupRouter:
         account = self.accounts.account(match[1]) if match else None
         if account is None:
             self._check_signer(job, host)
-            if _is_loopback(job.host):
+            if is_loopback(job.host):
                 return Route()
             self._check_isolation(job, host, table)
             return Route(warning=_warning(job, host))
@@ -223,12 +223,6 @@ def _warning(job: Job, host: str) -> str:
 def _has_immutability_policy(properties: JsonFields) -> bool:
     policy = folded(folded(properties, "immutableStorageWithVersioning"), "immutabilityPolicy")
     return bool(policy.value) and policy.string("state").lower() != "disabled"
-
-
-def _is_loopback(host: str) -> bool:
-    with suppress(ValueError):
-        return ip_address(host).is_loopback
-    return host == "localhost"
 
 
 def _denied(message: str) -> ApiError:
