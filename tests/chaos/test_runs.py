@@ -15,7 +15,8 @@ from pathlib import Path
 
 import pytest
 
-from hsm_pool.tools.chaos import Plan, Verdict, hosts, injector, own_disk, run
+from hsm_pool.tools.chaos import Plan, Verdict, injector, own_disk, run
+from hsm_pool.tools.harness import hosts
 from tests.chaos import totals
 from tests.selection import default_cases
 
