@@ -9,7 +9,7 @@ import json
 import threading
 import time
 from collections.abc import Hashable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
@@ -48,14 +48,6 @@ class InvalidHistory(ValueError):
     """The file is not a valid history file (the record of a chaos run's calls and their results)."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Invocation:
-    process: int
-    key: str
-    invoked_at: int
-    operation: Hashable
-
-
 class History:
     """Records the calls that clients make during a chaos run, and their results. Thread-safe.
 
@@ -75,20 +67,19 @@ class History:
         self.replay_command = replay_command
         self.model = model
         self._lock = threading.Lock()
-        self._invocations: dict[int, _Invocation] = {}
-        self._returns: dict[int, tuple[int, Hashable]] = {}
+        self._operations: dict[int, Operation] = {}
         self._ended: set[int] = set()
         self._tokens = 0
 
     def invoke(self, process: int, key: str, operation: Hashable) -> int:
         """Record that a call starts now, and return a token with which the caller reports its outcome."""
         with self._lock:
-            if len(self._invocations) >= OPERATIONS_MAX:
+            if len(self._operations) >= OPERATIONS_MAX:
                 raise ValueError(f"a history holds at most {OPERATIONS_MAX} operations")
             token = self._tokens
             self._tokens += 1
             # The interval may only be too wide: a start that is recorded late could hide or invent an order.
-            self._invocations[token] = _Invocation(process, key, time.monotonic_ns(), operation)
+            self._operations[token] = Operation(process, key, time.monotonic_ns(), None, operation, None)
         return token
 
     def complete(self, token: int, result: Hashable) -> None:
@@ -98,13 +89,13 @@ class History:
             raise ValueError("result must not be None; use unknown() for a call without a result")
         with self._lock:
             self._end(token)
-            self._returns[token] = (returned_at, result)
+            self._operations[token] = replace(self._operations[token], returned_at=returned_at, result=result)
 
     def discard(self, token: int) -> None:
         """Remove a call from the history because it failed without changing or revealing any state."""
         with self._lock:
             self._end(token)
-            del self._invocations[token]
+            del self._operations[token]
 
     def unknown(self, token: int) -> None:
         """Record that a call's outcome is unknown. It may have taken effect, or may still do so later."""
@@ -112,20 +103,14 @@ class History:
             self._end(token)
 
     def _end(self, token: int) -> None:
-        if token not in self._invocations or token in self._ended:
+        if token not in self._operations or token in self._ended:
             raise ValueError(f"no call in progress with token {token}")
         self._ended.add(token)
 
     def operations(self) -> list[Operation]:
         """Return the recorded operations, in order of invocation."""
         with self._lock:
-            operations = []
-            for token, call in self._invocations.items():
-                returned_at, result = self._returns.get(token, (None, None))
-                operations.append(
-                    Operation(call.process, call.key, call.invoked_at, returned_at, call.operation, result)
-                )
-        return operations
+            return list(self._operations.values())
 
     def dump(self, path: Path) -> None:
         """Write the history as JSON lines, after a header with the seed, replay command and model."""
