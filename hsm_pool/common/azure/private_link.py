@@ -98,7 +98,7 @@ def requested(body: JsonFields, endpoint: ResourceId, status: str) -> Connection
         endpoint=str(endpoint),
         name=body.bounded_string("name", _NAME_LENGTH_MAX) or endpoint.name,
         status=status,
-        description=body.bounded_string("description", _DESCRIPTION_LENGTH_MAX) or "",
+        description=body.bounded_string("description", _DESCRIPTION_LENGTH_MAX),
     )
 
 
@@ -123,7 +123,7 @@ def with_decision(before: Sequence[Connection], name: str, body: JsonFields) -> 
     status = state.choice("status", _DECISIONS, "")
     if not status:
         raise state.field_error("must be Approved or Rejected", "status")
-    description = state.bounded_string("description", _DESCRIPTION_LENGTH_MAX) or ""
+    description = state.bounded_string("description", _DESCRIPTION_LENGTH_MAX)
     changed = []
     for item in before:
         if item.name.lower() == name.lower():

@@ -267,9 +267,7 @@ def _azure_roles(cloud: CloudClient) -> Iterator[tuple[str, Role]]:
             action.full_name
             for block in definition["properties"]["permissions"]
             for action in vault_access.VaultAction
-            if action_patterns.allows(
-                tuple(block["dataActions"]), tuple(block["notDataActions"]), action.full_name
-            )
+            if action_patterns.allows(block["dataActions"], block["notDataActions"], action.full_name)
         )
         yield definition["name"], Role(definition["properties"]["roleName"], actions)
 

@@ -160,8 +160,8 @@ class Journal:
         """
         self._write({"under_way": index})
 
-    def append(self, fields: Mapping[str, Any]) -> dict[str, Any]:
-        """Append an entry to the journal and return it. The entry includes the previous entry's hash."""
+    def append(self, fields: Mapping[str, Any]) -> None:
+        """Append an entry to the journal. The entry includes the previous entry's hash."""
         previous = self.entries[-1] if self.entries else self.header
         entry = {
             "index": len(self.entries) + 1,
@@ -170,7 +170,6 @@ class Journal:
         }
         self._write({"entry": entry})
         self.entries.append(entry)
-        return entry
 
     def sign_transcript(
         self, identity: Identity, result: str, reason: str, audit_checkpoints: Sequence[str] = ()
