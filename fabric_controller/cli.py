@@ -210,7 +210,7 @@ def history(settings: FabricSettings, *, as_json: bool) -> None:
     The journal lists each requested restart, patch and replacement, and each command that was sent to a
     partition, with its result.
     """
-    with contextlib.closing(open_journal(settings)) as journal:
+    with open_journal(settings) as journal:
         for entry in journal.history():
             if as_json:
                 click.echo(json.dumps(entry))

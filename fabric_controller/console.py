@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import json
 import os
@@ -245,11 +246,11 @@ def try_open_journal(settings: FabricSettings) -> Journal | JournalDamaged:
         fail(f"{error.filename}: {error.strerror}", "check data_directory in the settings file")
 
 
-def open_journal(settings: FabricSettings) -> Journal:
+def open_journal(settings: FabricSettings) -> contextlib.closing[Journal]:
     found = try_open_journal(settings)
     if isinstance(found, Exception):
         fail_on_damaged_journal(settings, found)
-    return found
+    return contextlib.closing(found)
 
 
 def fail_on_damaged_journal(settings: FabricSettings, error: JournalDamaged) -> NoReturn:

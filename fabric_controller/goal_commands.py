@@ -250,7 +250,7 @@ def _ask_before_replacing(settings: FabricSettings, view: PartitionView, *, dry_
     from fabric_controller.observe import State
     from fabric_controller.report import half_replaced
 
-    with contextlib.closing(open_journal(settings)) as journal:
+    with open_journal(settings) as journal:
         if not view.responding or view.state_name == State.QUARANTINED or half_replaced(view, journal.work):
             return
     prompt = (
@@ -317,7 +317,7 @@ def _submit_goal(
 
     if dry_run:
         return _print_dry_run(settings, snapshot, goal, document, done, as_json=as_json)
-    with contextlib.closing(open_journal(settings)) as journal, journal.exclusive() as work:
+    with open_journal(settings) as journal, journal.exclusive() as work:
         _require_no_running_goal(work)
         journal.append(goal_entry(goal))
         entries_seen = len(journal.history())
@@ -338,7 +338,7 @@ def _submit_goal(
             "mhsm down\nmhsm up\nmhsm-fabric rollback",
             definite=False,
         )
-    with contextlib.closing(open_journal(settings)) as journal:
+    with open_journal(settings) as journal:
         stays_out = sorted(journal.work.drained & set(partitions_of(goal)))
     if stays_out:
         named = ", ".join(map(str, stays_out))
@@ -365,7 +365,7 @@ def _print_dry_run(
     from fabric_controller.planner import Halt, Wait
     from fabric_controller.report import format_goal
 
-    with contextlib.closing(open_journal(settings)) as journal:
+    with open_journal(settings) as journal:
         work = journal.work
     _require_no_running_goal(work)
     acts, end = forecast(snapshot, goal, work.drained, work.failed_images)
@@ -384,7 +384,7 @@ def _print_dry_run(
 def _recovery_hints(settings: FabricSettings, snapshot: PoolSnapshot, *, besides: int | None) -> str:
     from fabric_controller.report import recovery_hints
 
-    with contextlib.closing(open_journal(settings)) as journal:
+    with open_journal(settings) as journal:
         return "\n".join(recovery_hints(snapshot, journal.work, besides)) or "mhsm-fabric status"
 
 
@@ -428,7 +428,7 @@ def _follow(settings: FabricSettings, entries_seen: int) -> None:
     startup_deadline = time.monotonic() + SILENCE_SECONDS
     waits = ""
     try:
-        with _treat_signals_as_interrupt(), contextlib.closing(open_journal(settings)) as journal:
+        with _treat_signals_as_interrupt(), open_journal(settings) as journal:
             while True:
                 work = journal.refresh()
                 for entry in journal.history()[entries_seen:]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import time
 from typing import TYPE_CHECKING, Final
 
@@ -40,7 +39,7 @@ def _send(settings: FabricSettings, client: EnclaveClient, verb: Verb, partition
     from fabric_controller.issuing import issue
 
     name = verb.value.lower()
-    with contextlib.closing(open_journal(settings)) as journal, journal.exclusive():
+    with open_journal(settings) as journal, journal.exclusive():
         try:
             return issue(journal, client, verb, partition, Issuer.OPERATOR)
         except EnclaveError as error:
@@ -89,7 +88,7 @@ def drain(settings: FabricSettings, *, partition: int, dry_run: bool, as_json: b
         _check_responding(snapshot.view(partition))
         blocker = drain_blocker(snapshot, partition)
         if blocker:
-            with contextlib.closing(open_journal(settings)) as journal:
+            with open_journal(settings) as journal:
                 lines = "\n".join(recovery_hints(snapshot, journal.work, None))
             fail(blocker, lines or "mhsm-fabric status")
         if dry_run:
@@ -122,7 +121,7 @@ def resume(settings: FabricSettings, *, partition: int | None, dry_run: bool, as
     if partition is None:
         return _continue(settings, dry_run=dry_run, as_json=as_json)
     check_partition(settings, partition)
-    with contextlib.closing(open_journal(settings)) as journal:
+    with open_journal(settings) as journal:
         work = journal.work
     with open_client(settings) as client:
         view = _await_restart(settings, client, partition)
@@ -162,7 +161,7 @@ def _await_restart(settings: FabricSettings, client: EnclaveClient, partition: i
 
 
 def _continue(settings: FabricSettings, *, dry_run: bool, as_json: bool) -> None:
-    with contextlib.closing(open_journal(settings)) as journal, journal.exclusive() as work:
+    with open_journal(settings) as journal, journal.exclusive() as work:
         if work.goal is None or work.halted is None:
             fail("no work is halted", "mhsm-fabric status")
         if not dry_run:
@@ -188,7 +187,7 @@ def halt(settings: FabricSettings, *, abandon: bool, dry_run: bool, as_json: boo
     """Pause the restart, patch or replacement in progress. Drained partitions stay drained."""
     if abandon:
         return _abandon(settings, dry_run=dry_run, as_json=as_json)
-    with contextlib.closing(open_journal(settings)) as journal, journal.exclusive() as work:
+    with open_journal(settings) as journal, journal.exclusive() as work:
         if not work.running:
             suggestion = "mhsm-fabric halt --abandon" if work.goal else "mhsm-fabric status"
             fail("the work has halted already" if work.goal else "no work is in progress", suggestion)
@@ -205,7 +204,7 @@ def halt(settings: FabricSettings, *, abandon: bool, dry_run: bool, as_json: boo
 
 def _abandon(settings: FabricSettings, *, dry_run: bool, as_json: bool) -> None:
 
-    with contextlib.closing(open_journal(settings)) as journal, journal.exclusive() as work:
+    with open_journal(settings) as journal, journal.exclusive() as work:
         if work.goal is None:
             fail("there is no work", "mhsm-fabric status")
         if not dry_run:
