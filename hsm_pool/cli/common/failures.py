@@ -64,8 +64,8 @@ _OTHER_DOMAIN = (
 )
 _STOP = "stop: find out who produced it; mhsm help attestation"
 _OTHER_MEASUREMENT = (
-    "the partition runs a different version of mhsm: pass --firmware-repository with the publisher's "
-    f"repository, or --policy\nif it is not published there, {_STOP}"
+    "the partition runs a different version of mhsm: use that version, or pass --firmware-repository with "
+    f"the publisher's repository, or --policy\nif it is neither yours nor published, {_STOP}"
 )
 _ALWAYS: dict[type[Exception], tuple[str, int]] = {
     PoolElsewhere: ("run the command there, for example with docker exec or kubectl exec", UNREACHABLE),

@@ -67,7 +67,10 @@ def _unlock(observed: Observations, row: PartitionStatus) -> tuple[Step, ...]:
     if row.cause == Cause.EVIDENCE_REFUSED.name and "SERVING" in observed.states:
         if repairs.is_damaged(row):
             return ()
-        text = f"undo the change; nodes/{row.index}/logs/partition.log has the reason under 'healing refused'"
+        text = (
+            "undo the change, or restart the whole pool once the officers are available to unlock it; "
+            f"nodes/{row.index}/logs/partition.log has the reason under 'healing refused'"
+        )
         return (Step(text=text, machine=observed.machine_of(row.index), manual=Manual.REVIEW),)
     has_keys = [
         each for each in observed.rows if each.state in {"SERVING", "DRAINED"} and not each.half_replaced

@@ -124,7 +124,7 @@ def test_the_attest_command_shows_saves_and_verifies_evidence(pool: RunningPool,
     policy.write_text(admission.default_document().replace(measurement().hex(), "00" * 48))
     one = mhsm("attest", "--partition", "1", "--policy", str(policy), *data_dir, check=False)
     assert (one.returncode, "mhsm.measurement" in one.stderr) == (REFUSED, True)
-    assert "the partition runs a different version of mhsm" in one.stderr
+    assert "the partition runs a different version of mhsm: use that version" in one.stderr
     for junk in ("{}", '{"evidence": []}', '{"evidence": [{"partition": 0}]}', "[" * 9999):
         bad = tmp_path / "junk.json"
         bad.write_text(junk)

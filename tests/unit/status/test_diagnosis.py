@@ -120,6 +120,12 @@ def test_each_code_has_its_first_step(code):
     assert advice(observed)[0].startswith(expected)
 
 
+def test_a_partition_with_other_code_can_also_be_upgraded():
+    (step,) = steps_of(diagnose(observe({"state": "LOCKED", "fresh": False, "cause": "EVIDENCE_REFUSED"})))
+    assert "restart the whole pool" in step.text
+    assert not step.command  # a restart locks the pool, so a script must not do it unasked
+
+
 @pytest.mark.parametrize("is_nested", [False, True])
 def test_only_a_file_of_its_own_pool_explains_a_failing_process(is_nested):
     (file,) = damaged("nodes/0/partition.json").damaged
