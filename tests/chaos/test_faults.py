@@ -9,14 +9,13 @@ import threading
 
 import pytest
 
-from hsm_pool.tools.chaos import Plan, own_disk
+from hsm_pool.tools.chaos import Plan, hosts, own_disk
 from hsm_pool.tools.chaos.faults import FAULTS
 from hsm_pool.tools.chaos.faults.links import LINKS
 from hsm_pool.tools.chaos.faults.power import POWER
 from hsm_pool.tools.chaos.injector import FaultInjector
 from hsm_pool.tools.chaos.plan import REGION_FAULTS
 from hsm_pool.tools.chaos.run import _temporary_pool
-from hsm_pool.tools.harness import hosts
 from tests.support.running_pool import ROOT, until
 
 pytestmark = [pytest.mark.full, pytest.mark.chaos, pytest.mark.independent, pytest.mark.timeout(1800)]

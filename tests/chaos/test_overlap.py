@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from hsm_pool.tools.harness import hosts
+from hsm_pool.tools.chaos import hosts
 from tests.chaos import totals
 
 pytestmark = [pytest.mark.chaos, pytest.mark.pool, pytest.mark.timeout(3600), pytest.mark.independent]

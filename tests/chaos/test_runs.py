@@ -15,8 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from hsm_pool.tools.chaos import Plan, Verdict, injector, own_disk, run
-from hsm_pool.tools.harness import hosts
+from hsm_pool.tools.chaos import Plan, Verdict, hosts, injector, own_disk, run
 from tests.chaos import totals
 from tests.selection import default_cases
 

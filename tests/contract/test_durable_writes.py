@@ -25,7 +25,7 @@ NOT_LASTING = {
         "testing/plugin/image.py",
         "testing/server.py",
         "tools/chaos/faults/",
-        "tools/harness/machine_set.py",
+        "tools/chaos/machine_set.py",
         "tools/chaos/moved_clock.py",
         "tools/chaos/own_disk.py",
         "tools/demo/",

@@ -9,7 +9,7 @@ import select
 import subprocess
 from contextlib import contextmanager
 
-from hsm_pool.tools.harness.hosts import BRIDGE
+from hsm_pool.tools.chaos.hosts import BRIDGE
 from tests.support.operated_machines import ALL, OperatedMachines
 from tests.support.running_pool import ROOT, until
 

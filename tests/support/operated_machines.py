@@ -11,8 +11,8 @@ import pytest
 
 from hsm_pool.cli.common.exit_codes import UNREACHABLE
 from hsm_pool.common.process import interpreter
-from hsm_pool.tools.harness.hosts import BRIDGE, Hosts, NoHosts
-from hsm_pool.tools.harness.machine_set import MachineSet
+from hsm_pool.tools.chaos.hosts import BRIDGE, Hosts, NoHosts
+from hsm_pool.tools.chaos.machine_set import MachineSet
 from tests.support import forked_cli
 from tests.support.retries import report_retry
 from tests.support.running_pool import until

@@ -239,6 +239,7 @@ def chaos(
     the verdict.
     """
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # connections break here; before the first use of gRPC
+    from hsm_pool.tools.chaos.hosts import NoHosts
     from hsm_pool.tools.chaos.plan import (
         ALL,
         DEFAULT_FAULTS,
@@ -248,7 +249,6 @@ def chaos(
         Plan,
         PlanRefused,
     )
-    from hsm_pool.tools.harness.hosts import NoHosts
 
     if (listed or judge) and any((name, seed_file, principal, isolate, allowed_hosts)):
         raise click.UsageError(
@@ -357,7 +357,7 @@ def _check_mode(*, sweep: bool, service: str, program: str, faults: tuple[str, .
 
 def _become_root() -> None:
     """Unless this process is root, execute the command again in a new user namespace, where it is root."""
-    from hsm_pool.tools.harness.hosts import as_root
+    from hsm_pool.tools.chaos.hosts import as_root
 
     if prefix := as_root():
         os.execvp(prefix[0], [*prefix, *interpreter.own_command()])  # noqa: S606

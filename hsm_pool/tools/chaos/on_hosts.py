@@ -13,12 +13,12 @@ from pathlib import Path
 from typing import Final
 
 from hsm_pool.client.connection import Connection
+from hsm_pool.tools.chaos.hosts import BRIDGE, Hosts
+from hsm_pool.tools.chaos.machine_set import MachineSet, copy_files
 from hsm_pool.tools.chaos.moved_clock import CLOCK_DIRECTORY, moved_clock
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
 from hsm_pool.tools.development import development_officers
-from hsm_pool.tools.harness.hosts import BRIDGE, Hosts
 from hsm_pool.tools.harness.local_pool import PARTITIONS
-from hsm_pool.tools.harness.machine_set import MachineSet, copy_files
 from hsm_pool.tools.harness.operator_command import mhsm
 
 _OWN_NETWORK: Final = Path("/proc/thread-self/ns/net")

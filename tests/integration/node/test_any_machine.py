@@ -11,7 +11,7 @@ import time
 import pytest
 
 from hsm_pool.cli.common.exit_codes import UNREACHABLE
-from hsm_pool.tools.harness.hosts import BRIDGE
+from hsm_pool.tools.chaos.hosts import BRIDGE
 from tests.support.loopback_machines import copy
 from tests.support.named_machines import HAPROXY, MANUAL, Site, documented
 from tests.support.operated_machines import ALL, hosts_or_skip

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from hsm_pool.tools.harness import hosts
+from hsm_pool.tools.chaos import hosts
 from tests.integration.status import incidents, sites
 from tests.integration.status.incidents import Incident
 from tests.support.running_pool import ROOT

@@ -6,9 +6,9 @@ import random
 from typing import Final
 
 from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault
+from hsm_pool.tools.chaos.hosts import BRIDGE
 from hsm_pool.tools.chaos.on_hosts import PoolOnHosts
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
-from hsm_pool.tools.harness.hosts import BRIDGE
 from hsm_pool.tools.harness.local_pool import PARTITIONS
 
 _ENDS: Final = {**{index: f"host {index}" for index in PARTITIONS}, BRIDGE: "the clients"}

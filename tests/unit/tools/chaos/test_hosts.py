@@ -12,11 +12,10 @@ from pathlib import Path
 import pytest
 
 from hsm_pool.cli.common.exit_codes import NO_VERDICT
-from hsm_pool.tools.chaos import on_hosts
+from hsm_pool.tools.chaos import hosts as module
+from hsm_pool.tools.chaos import machine_set, on_hosts
 from hsm_pool.tools.chaos.faults.effects import signal_took_effect
-from hsm_pool.tools.harness import hosts as module
-from hsm_pool.tools.harness import machine_set
-from hsm_pool.tools.harness.hosts import BRIDGE, Hosts, NoHosts
+from hsm_pool.tools.chaos.hosts import BRIDGE, Hosts, NoHosts
 from tests.support.running_pool import ROOT, until
 
 pytestmark = pytest.mark.slow
@@ -55,7 +54,7 @@ with socket.create_connection((sys.argv[1], 5000)) as server:
 """
 HARNESS = """
 import subprocess
-from hsm_pool.tools.harness.hosts import Hosts
+from hsm_pool.tools.chaos.hosts import Hosts
 with Hosts() as hosts:
     left = subprocess.Popen(hosts.command(1, ["sleep", "1000"]))
     hosts.stall(0, 1)
@@ -76,7 +75,7 @@ os.execvp(sys.argv[3], sys.argv[3:])
 """
 MAKER = """
 import os, subprocess, sys
-from hsm_pool.tools.harness.hosts import Hosts, as_root
+from hsm_pool.tools.chaos.hosts import Hosts, as_root
 if "again" not in sys.argv:
     os.execvp("unshare", [*as_root(), sys.executable, *sys.orig_argv[1:], "again"])
 with Hosts() as hosts:

@@ -19,6 +19,7 @@ from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault
 from hsm_pool.tools.chaos.gate import Gate
 from hsm_pool.tools.chaos.idle import IdlePeriods, LoadNotPaused
 from hsm_pool.tools.chaos.injector import FaultInjector
+from hsm_pool.tools.chaos.machine_set import MachineSet
 from hsm_pool.tools.chaos.observations import Findings, Observations
 from hsm_pool.tools.chaos.on_hosts import PoolOnHosts
 from hsm_pool.tools.chaos.plan import Plan, PlanRefused
@@ -27,7 +28,6 @@ from hsm_pool.tools.chaos.result import FaultRecord, IdleRecord, Result
 from hsm_pool.tools.chaos.run import _Run
 from hsm_pool.tools.chaos.workloads.workload import WorkloadContext
 from hsm_pool.tools.chaos.workloads.writes import Writes
-from hsm_pool.tools.harness.machine_set import MachineSet
 
 PLAN = Plan(("writes",), seed=1, idle_seconds=15)
 

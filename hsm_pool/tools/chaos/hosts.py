@@ -15,7 +15,7 @@ Clients reach the hosts from the bridge's namespace::
         hosts.heal()
 
 The kernel carries healthy links directly. A link that drops, delays, holds back or corrupts traffic goes
-through a separate process, :mod:`hsm_pool.tools.harness.relay`.
+through a separate process, :mod:`hsm_pool.tools.chaos.relay`.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from typing import Final, Self
 
 from hsm_pool.common.process import interpreter
 from hsm_pool.node.process_control.process_facts import process_files
-from hsm_pool.tools.harness import relay
+from hsm_pool.tools.chaos import relay
 
 BRIDGE: Final = -1
 """Pseudo host number for the bridge's namespace, where clients and tests run."""

@@ -13,7 +13,7 @@ from typing import Final
 from hsm_pool.client.connection import Connection, NoConnection, load_connection
 from hsm_pool.common.process import interpreter
 from hsm_pool.node.process_control.process_facts import signal_descendant, supervisor_process_id
-from hsm_pool.tools.harness.hosts import Hosts
+from hsm_pool.tools.chaos.hosts import Hosts
 from hsm_pool.tools.harness.local_pool import PARTITIONS
 
 _MACHINE_IDENTITY: Final = ("pool.json", "pki", "clients", "fabric", "token-issuer")

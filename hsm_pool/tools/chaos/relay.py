@@ -1,6 +1,6 @@
 """Relays Ethernet frames between two hosts, delaying, holding or corrupting them.
 
-This standalone program runs in the bridge namespace of :mod:`.hosts`. It receives frames
+This standalone program runs in the bridge namespace of :mod:`hsm_pool.tools.chaos.hosts`. It receives frames
 sent to its own MAC address and forwards them in order to the receiver. When its standard input closes, it
 forwards any queued frames and exits. It prints one line when it is ready, and another at the first frame that
 it affects.
