@@ -13,7 +13,6 @@ import os
 import shutil
 import signal
 import subprocess
-import time
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
@@ -31,7 +30,7 @@ from hsm_pool.client.connection import NoConnection
 from hsm_pool.client.errors import CallIndefinite, PoolUnreachable
 from hsm_pool.client.pool import Pool
 from hsm_pool.client.transport.channels import OPTIONS
-from hsm_pool.client.waiting import attempts
+from hsm_pool.client.waiting import attempts, wait_until
 from hsm_pool.errors import CommitUnknown, MHSMError, NotFresh, PartitionStarting, StoreUnavailable
 from hsm_pool.tools.harness.local_pool import LocalPool
 from mhsm.crypto.v1 import crypto_pb2
@@ -46,7 +45,6 @@ ROOT = Path(__file__).resolve().parents[2]
 SECONDS_MIN = 60.0
 """The minimum timeout: a busy machine is slow, and sometimes stalls for several seconds."""
 _POLL_SECONDS = 0.1
-_BACKOFF_SECONDS_MAX = 0.2
 CHANNEL_OPTIONS = tuple(
     {
         **dict(OPTIONS),
@@ -109,12 +107,8 @@ def until(condition: Callable[[], T | None], seconds: float, what: str | Callabl
     """
     began = real_clock.monotonic()
     limit = max(seconds, SECONDS_MIN)
-    for _ in attempts(limit):
-        if value := condition():
-            break
-        # Back off, because polling competes with the pool for the CPU.
-        time.sleep(min((real_clock.monotonic() - began) / 20, _BACKOFF_SECONDS_MAX))
-    else:
+    value = wait_until(condition, limit, _POLL_SECONDS)
+    if not value:
         raise AssertionError(f"not within {limit} s: {what if isinstance(what, str) else what()}")
     if real_clock.monotonic() - began > seconds:
         report_retry(f"wait longer than {seconds} s for {what if isinstance(what, str) else 'a condition'}")
