@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import compileall
 import io
+import shutil
 import subprocess
 import tarfile
 from collections.abc import Callable, Collection
-from contextlib import ExitStack, closing
+from contextlib import AbstractContextManager, ExitStack, closing
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -16,7 +17,7 @@ from benchmarks import footprint, start_costs
 from benchmarks.bench_pool import BenchmarkPool
 from benchmarks.operations import ES256, OPERATIONS, create_keys, rest_request
 from benchmarks.sender import Sender
-from benchmarks.summaries import alternate, summary
+from benchmarks.summaries import Measurement, alternate, interleave, summary
 from benchmarks.throughput import ClientProcesses, Task
 
 _RATE_GROUPS = ("unary", "rest")
@@ -27,8 +28,7 @@ _IDLE_SECONDS_PER_REPEAT = 8.0
 _ROOT = Path(__file__).resolve().parent.parent
 _CLIENTS = 2
 _REST_CONNECTIONS = (1, 16)
-_Measurement = Callable[[], tuple[float, float]]
-"""Returns operations per second, and the partitions' CPU time per operation."""
+_TURN_SECONDS = 0.1
 
 
 def measure(
@@ -56,19 +56,26 @@ def measure(
         results["idle"] = _compare_idle(directory, tree, idle_seconds)
     if not any(group in groups for group in _RATE_GROUPS):
         return results
-    say(f"starting a pool of this tree and one of {commit}")
-    with ExitStack() as stack:
-        sender = stack.enter_context(Sender())
-        now, earlier = (
-            _measurements(stack, pool_directory, source, sender, warm_up_seconds, seconds)
-            for pool_directory, source in ((directory / "now", None), (directory / "earlier", tree))
-        )
-        for group, name in now:
-            if group not in groups:
-                continue
-            say(f"{name}, {repeats} rounds")
-            compared = _compare(now[group, name], earlier[group, name], repeats)
-            results.setdefault(group, []).append({"operation": name, **compared})
+    turns = round(seconds / _TURN_SECONDS)
+    rounds: dict[tuple[str, str], list[list[tuple[float, float]]]] = {}
+    versions = [("now", _ROOT), ("earlier", tree)]
+    for number in range(repeats):
+        say(f"rates, round {number + 1} of {repeats}")
+        # Two pools of the same code can differ in speed, so each round starts new ones, in the other order.
+        versions.reverse()
+        with ExitStack() as stack:
+            loads = {
+                version: _loads(stack, directory / "rates" / version, source, warm_up_seconds)
+                for version, source in versions
+            }
+            for group, name in loads["now"]:
+                if group not in groups:
+                    continue
+                with loads["now"][group, name] as now, loads["earlier"][group, name] as earlier:
+                    rounds.setdefault((group, name), []).append(interleave(now, earlier, turns))
+        shutil.rmtree(directory / "rates")
+    for (group, name), measured in rounds.items():
+        results.setdefault(group, []).append({"operation": name, **_compare(measured)})
     return results
 
 
@@ -105,32 +112,31 @@ def _cost(name: str, rounds: list[tuple[float, float]]) -> dict[str, Any]:
     }
 
 
-def _measurements(
-    stack: ExitStack, directory: Path, tree: Path | None, sender: Sender, warm_up: float, seconds: float
-) -> dict[tuple[str, str], _Measurement]:
-    """Start a pool, and return its measurements by group and name."""
+def _loads(
+    stack: ExitStack, directory: Path, tree: Path, warm_up: float
+) -> dict[tuple[str, str], AbstractContextManager[Measurement]]:
+    """Start a pool, and return its loads by group and name. Each measurement lasts one turn."""
     pool = BenchmarkPool(directory, tree=tree)
     stack.callback(pool.close)
     pool.activate(pool.domain)
     with pool.client() as client:
         create_keys(client)
     clients = stack.enter_context(ClientProcesses(pool, _CLIENTS))
-    found: dict[tuple[str, str], _Measurement] = {
-        ("unary", name): partial(clients.measure, Task(name, "unary", warm_up, seconds))
-        for name in OPERATIONS
+    sender = stack.enter_context(Sender())
+    found: dict[tuple[str, str], AbstractContextManager[Measurement]] = {
+        ("unary", name): clients.warmed_up(Task(name, "unary", warm_up, _TURN_SECONDS)) for name in OPERATIONS
     }
-    stub = Task(ES256.name, "stub", warm_up, seconds)
-    found["unary", f"{ES256.name}, stock stub"] = partial(clients.measure, stub)
+    stub = Task(ES256.name, "stub", warm_up, _TURN_SECONDS)
+    found["unary", f"{ES256.name}, stock stub"] = clients.warmed_up(stub)
     for count in _REST_CONNECTIONS:
-        found["rest", f"ES256 sign, REST, {count} connections"] = partial(
-            sender.measure, rest_request(ES256, pool), count, pool.partition_cpu_seconds, warm_up, seconds
+        found["rest", f"ES256 sign, REST, {count} connections"] = sender.warmed_up(
+            rest_request(ES256, pool), count, pool.partition_cpu_seconds, warm_up, _TURN_SECONDS
         )
     return found
 
 
-def _compare(measure_now: _Measurement, measure_earlier: _Measurement, repeats: int) -> dict[str, Any]:
+def _compare(rounds: list[list[tuple[float, float]]]) -> dict[str, Any]:
     """Compare rates and CPU time. Each ratio is of one round."""
-    rounds = alternate(measure_now, measure_earlier, repeats)
     return {
         "operations_per_second": summary([now[0] for now, _ in rounds]),
         "earlier_operations_per_second": summary([earlier[0] for _, earlier in rounds]),

@@ -18,13 +18,11 @@ from benchmarks import footprint, key_creation, vault
 from benchmarks.bench_pool import BenchmarkPool
 from benchmarks.operations import ES256, OPERATIONS, Mode, create_keys, rest_request
 from benchmarks.sender import Sender
-from benchmarks.summaries import summary
+from benchmarks.summaries import Measurement, summary
 from benchmarks.throughput import ClientProcesses, Task
 from benchmarks.vault_cluster import VaultCluster
 
 Say = Callable[[str], None]
-_Measurement = Callable[[], tuple[float, float]]
-"""Returns operations per second, and the server's CPU microseconds for each."""
 
 _CONNECTIONS = 16
 _GRPC_CLIENTS: dict[str, tuple[Mode, int]] = {
@@ -142,9 +140,9 @@ def _cryptography(
 
 def _rest_measurements(
     plan: Plan, pool: BenchmarkPool, vaults: dict[str, vault.Server], sender: Sender
-) -> dict[tuple[str, str], _Measurement]:
+) -> dict[tuple[str, str], Measurement]:
     """Return the measurements by row and server."""
-    measurements: dict[tuple[str, str], _Measurement] = {}
+    measurements: dict[tuple[str, str], Measurement] = {}
     for operation, connections in [(ES256, 1), *((one, _CONNECTIONS) for one in OPERATIONS.values())]:
         targets = {"pool": (rest_request(operation, pool), pool.partition_cpu_seconds)}
         targets |= {name: (server.request(operation), server.cpu_seconds) for name, server in vaults.items()}

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import multiprocessing
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from multiprocessing.connection import Connection as Pipe
 from typing import Self
 
 import pycurl
 
 from benchmarks.request import Request
+from benchmarks.summaries import Measurement
 
 _RESPONSE_SECONDS = 60.0
 _OK = 200
@@ -60,10 +62,29 @@ class Sender:
 
         The warm-up opens the connections, so their handshakes are not measured.
         """
+        with self.warmed_up(request, connections, cpu_seconds, warm_up_seconds, seconds) as measure:
+            return measure()
+
+    @contextmanager
+    def warmed_up(
+        self,
+        request: Request,
+        connections: int,
+        cpu_seconds: Callable[[], float],
+        warm_up_seconds: float,
+        seconds: float,
+    ) -> Iterator[Measurement]:
+        """Provide a measurement that can be repeated on the same connections."""
+
+        def measure() -> tuple[float, float]:
+            before = cpu_seconds()
+            began = time.monotonic()
+            done = self.send(request, connections, seconds, keep_open=True)
+            return done / (time.monotonic() - began), (cpu_seconds() - before) * 1e6 / done
+
         self.send(request, connections, warm_up_seconds, keep_open=True)
-        before, began = cpu_seconds(), time.monotonic()
-        done = self.send(request, connections, seconds)
-        return done / (time.monotonic() - began), (cpu_seconds() - before) * 1e6 / done
+        yield measure
+        self.send(request, connections=0, seconds=0)  # closes the connections
 
 
 def _serve(pipe: Pipe) -> None:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from statistics import median
+from statistics import fmean, median
 from typing import Any, TypeVar
 
 T = TypeVar("T")
+Measurement = Callable[[], tuple[float, float]]
+"""Returns operations per second, and the server's CPU microseconds for each."""
 
 
 def alternate(measure: Callable[[], T], measure_baseline: Callable[[], T], repeats: int) -> list[tuple[T, T]]:
@@ -19,6 +21,19 @@ def alternate(measure: Callable[[], T], measure_baseline: Callable[[], T], repea
             result, baseline = measure(), measure_baseline()
         rounds.append((result, baseline))
     return rounds
+
+
+def interleave(measure: Measurement, measure_baseline: Measurement, turns: int) -> list[tuple[float, float]]:
+    """Return a result and its baseline, each combined from turns of equal duration.
+
+    With short turns, a change in the machine's speed affects both alike. Unlike a median, the mean includes
+    rare costs such as garbage collection.
+    """
+    combined = []
+    for results in zip(*alternate(measure, measure_baseline, turns), strict=True):
+        rates, cpu_times = zip(*results, strict=True)
+        combined.append((fmean(rates), fmean(cpu_times, weights=rates)))
+    return combined
 
 
 def summary(values: Sequence[float], digits: int = 1) -> dict[str, Any]:

@@ -6,7 +6,7 @@ import multiprocessing
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from multiprocessing.connection import Connection as Pipe
 from multiprocessing.process import BaseProcess
@@ -23,6 +23,7 @@ from benchmarks.operations import (
     stream_counts,
     stub_call,
 )
+from benchmarks.summaries import Measurement
 from hsm_pool.client.pool import Pool
 from hsm_pool.limits import PARTITIONS
 
@@ -82,17 +83,17 @@ class _Work:
 
 
 def _client_process(pipe: Pipe, directory: Path, number: int) -> None:
-    """Run tasks until None arrives: warm up, report ready, wait for the start, measure, reply."""
+    """Run tasks until None arrives: warm up, report ready, then measure once for each "go"."""
     with Pool.connect(directory) as pool:
         while (task := pipe.recv()) is not None:
             with ExitStack() as stack:
                 work = _Work(task, pool, number, stack)
                 work.run(task.warm_up_seconds)
                 pipe.send("ready")
-                pipe.recv()
-                began = time.monotonic()
-                operations = work.run(task.seconds)
-                pipe.send(Rate(operations, time.monotonic() - began))
+                while pipe.recv() == "go":
+                    began = time.monotonic()
+                    operations = work.run(task.seconds)
+                    pipe.send(Rate(operations, time.monotonic() - began))
 
 
 class ClientProcesses:
@@ -129,11 +130,22 @@ class ClientProcesses:
 
     def measure(self, task: Task) -> tuple[float, float]:
         """Run a task in all processes; return operations per second, and the partitions' CPU µs for each."""
-        pipes = self._pipes
-        for pipe in pipes:
+        with self.warmed_up(task) as measure:
+            return measure()
+
+    @contextmanager
+    def warmed_up(self, task: Task) -> Iterator[Measurement]:
+        """Provide a measurement that can be repeated on the same connections."""
+        for pipe in self._pipes:
             pipe.send(task)
-        for pipe in pipes:
+        for pipe in self._pipes:
             self._receive(pipe)
+        yield self._measure_once
+        for pipe in self._pipes:
+            pipe.send("done")
+
+    def _measure_once(self) -> tuple[float, float]:
+        pipes = self._pipes
         cpu_before = self._pool.partition_cpu_seconds()
         for pipe in pipes:
             pipe.send("go")

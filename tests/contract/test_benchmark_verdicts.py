@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib.util
+import itertools
 import sys
 from contextlib import nullcontext
 from types import ModuleType, SimpleNamespace
@@ -10,6 +11,7 @@ from unittest.mock import MagicMock
 
 import pytest
 
+from benchmarks.summaries import interleave
 from tests.support.in_process.pool import InProcessPool
 
 
@@ -18,6 +20,26 @@ def importable_pycurl(monkeypatch: pytest.MonkeyPatch) -> None:
     """Only the load generators use pycurl, and the test requirements do not include it."""
     if importlib.util.find_spec("pycurl") is None:
         monkeypatch.setitem(sys.modules, "pycurl", ModuleType("pycurl"))
+
+
+@pytest.mark.parametrize("ratio", [0.9, 1.0, 1.1])
+@pytest.mark.parametrize("drift", [-0.01, 0.0, 0.05])
+def test_a_ratio_does_not_depend_on_a_drift_of_the_machine(ratio, drift):
+    speeds = itertools.count(1.0, drift)
+
+    def measure(factor):
+        rate = factor * next(speeds)
+        return rate, 1 / rate
+
+    (rate, cpu), (baseline_rate, baseline_cpu) = interleave(lambda: measure(ratio), lambda: measure(1), 20)
+    assert rate / baseline_rate == pytest.approx(ratio)
+    assert baseline_cpu / cpu == pytest.approx(ratio)
+
+
+def test_one_slow_turn_changes_the_result():
+    turns = iter([(100, 1), (10, 10), (100, 1)])
+    result, _ = interleave(lambda: next(turns), lambda: (100, 1), 3)
+    assert result == pytest.approx((70, 300 / 210))
 
 
 def test_overload_fails_on_a_lost_write_or_without_writes(
