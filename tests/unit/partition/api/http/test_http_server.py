@@ -15,7 +15,6 @@ from hsm_pool import limits
 from hsm_pool.common.settings import Identity
 from hsm_pool.errors import Overloaded
 from hsm_pool.node.provisioning.pki import Authority
-from hsm_pool.partition.api.http import connection as http_connection
 from hsm_pool.partition.api.http import http_server
 from hsm_pool.partition.api.http.http_server import HttpServer
 from hsm_pool.partition.api.http.messages import HttpRequest, HttpResponse
@@ -361,8 +360,8 @@ def test_malformed_request_is_rejected_and_closes_the_connection(
     assert found == status
     assert set(json.loads(content)["error"]) == {"code", "message"}
     assert echo.threads == []
-    for module in (http_connection, http_server):  # skip the time in which the server discards input
-        monkeypatch.setattr(module, "boot_time", lambda: boot_time() + limits.REST_REQUEST_SECONDS)
+    # Skip the time in which the server discards input. The connection may not have set its deadline yet.
+    monkeypatch.setattr(http_server, "boot_time", lambda: boot_time() + limits.REST_REQUEST_SECONDS)
     until(lambda: is_closed(connection), 60, "the end of the connection")
 
 
