@@ -96,7 +96,8 @@ def test_ci_runs_both_halves_and_fails_if_either_fails(
     tmp_path: Path, arguments: str, exit_codes: tuple[int, int, int], runs: list[str], exit_code: int
 ) -> None:
     basic, check, rest = exit_codes
-    write_program(tmp_path / "scripts/setup", "")
+    # The early installation fails. That must not fail a run whose tests do not need the group.
+    write_program(tmp_path / "scripts/setup", '[ "$1" != python-sdk ]')
     write_program(tmp_path / "scripts/check", f"echo check; exit {check}")
     write_program(
         tmp_path / ".venv/bin/python",
