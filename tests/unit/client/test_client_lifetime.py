@@ -25,11 +25,20 @@ from hsm_pool.errors import InvalidField, Unauthenticated
 from tests.support.running_pool import CHANNEL_OPTIONS, until
 
 PROGRAM = f"""
-import asyncio, os, signal, sys, threading
-from hsm_pool.client import aio, pool
+import asyncio, os, pathlib, signal, sys
+from hsm_pool.client import aio, pool, waiting
 from hsm_pool.client.transport import channels
 
+def other_threads_sleep():
+    try:
+        threads = [path.read_text() for path in pathlib.Path("/proc/self/task").glob("*/status")]
+    except OSError:  # a thread has just exited
+        return False
+    return sum("(sleeping)" not in status for status in threads) == 1
+
 def in_child(action):
+    # gRPC's threads may still be finishing a call or exiting, and a fork is unsafe until they are done.
+    assert waiting.wait_until(other_threads_sleep, 30, 0.005)
     if os.fork() == 0:
         signal.alarm(60)
         try:
