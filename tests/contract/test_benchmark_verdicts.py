@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import importlib.util
 import itertools
+import json
+import subprocess
 import sys
 from contextlib import nullcontext
 from types import ModuleType, SimpleNamespace
@@ -40,6 +42,45 @@ def test_one_slow_turn_changes_the_result():
     turns = iter([(100, 1), (10, 10), (100, 1)])
     result, _ = interleave(lambda: next(turns), lambda: (100, 1), 3)
     assert result == pytest.approx((70, 300 / 210))
+
+
+@pytest.mark.parametrize(("work", "verdict"), [(0.9, "met"), (1.09, "met"), (1.11, "missed"), (2, "missed")])
+def test_the_machine_s_speed_never_reverses_the_verdict_on_the_gate(work, verdict):
+    from benchmarks.gate import Run, compare
+
+    for speed, waiting in itertools.product([0.5, 0.95, 1, 1.05, 2], [0, 0.1, 0.5, 1]):
+        seconds = work * (waiting + (1 - waiting) / speed)
+        found = compare([(Run("now", 0, seconds, speed), Run("earlier", 0, 1, 1))])["verdict"]
+        assert found == verdict or (found == "inconclusive" and speed != 1)
+
+
+@pytest.mark.parametrize("exit_codes", list(itertools.product([0, 1], repeat=2)))
+def test_the_gate_of_each_commit_runs_in_a_fresh_clone_and_must_pass(
+    exit_codes, tmp_path, monkeypatch, capsys
+):
+    from benchmarks import earlier, gate
+
+    root = tmp_path / "repository"
+    script = root / ".ci/run"
+    script.parent.mkdir(parents=True)
+    script.touch(0o755)
+    git = ["git", "-C", root, "-c", "user.name=test", "-c", "user.email=test@example.com"]
+    for name, code in zip(("earlier", "now"), exit_codes, strict=True):
+        script.write_text(f"#!/bin/sh\nmkdir .venv && echo {name}\nexit {code}\n")
+        for command in (["init"], ["add", "."], ["commit", "--no-gpg-sign", "--message", name]):
+            subprocess.run(git + command, check=True, capture_output=True)
+    for module in (earlier, gate):
+        monkeypatch.setattr(module, "_ROOT", root)
+    monkeypatch.setattr(gate, "_RATIO_MAX", 1e9)  # these gates are too short to time
+    arguments = [str(tmp_path / "runs"), "--against", "HEAD~", "--json"]
+
+    assert gate.main(arguments) == max(exit_codes)
+    assert json.loads(capsys.readouterr().out)["verdict"] == ("gate-failed" if any(exit_codes) else "met")
+    with pytest.raises(SystemExit, match="2"):
+        gate.main(arguments)
+    logs = [log.read_text().strip() for log in sorted(tmp_path.glob("runs/*.log"))]
+    assert logs == ["now", "earlier", "earlier", "now"]
+    assert len(list(tmp_path.glob("runs/*/.venv"))) == 2 * sum(exit_codes)
 
 
 def test_overload_fails_on_a_lost_write_or_without_writes(
