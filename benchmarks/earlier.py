@@ -54,8 +54,20 @@ def measure(
         idle_seconds = repeats * _IDLE_SECONDS_PER_REPEAT
         say(f"idle for {footprint.POOL_SETTLE_SECONDS:.0f} s, then measured for {idle_seconds:.0f} s")
         results["idle"] = _compare_idle(directory, tree, idle_seconds)
-    if not any(group in groups for group in _RATE_GROUPS):
-        return results
+    if any(group in groups for group in _RATE_GROUPS):
+        results |= _compare_rates(directory, tree, groups, warm_up_seconds, seconds, repeats, say)
+    return results
+
+
+def _compare_rates(
+    directory: Path,
+    tree: Path,
+    groups: Collection[str],
+    warm_up_seconds: float,
+    seconds: float,
+    repeats: int,
+    say: Callable[[str], None],
+) -> dict[str, list[dict[str, Any]]]:
     turns = round(seconds / _TURN_SECONDS)
     rounds: dict[tuple[str, str], list[list[tuple[float, float]]]] = {}
     versions = [("now", _ROOT), ("earlier", tree)]
@@ -74,6 +86,7 @@ def measure(
                 with loads["now"][group, name] as now, loads["earlier"][group, name] as earlier:
                     rounds.setdefault((group, name), []).append(interleave(now, earlier, turns))
         shutil.rmtree(directory / "rates")
+    results: dict[str, list[dict[str, Any]]] = {}
     for (group, name), measured in rounds.items():
         results.setdefault(group, []).append({"operation": name, **_compare(measured)})
     return results
