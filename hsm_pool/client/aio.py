@@ -29,6 +29,8 @@ __all__ = ["AsyncPool"]
 
 T = TypeVar("T")
 
+_THREAD_EXIT_SECONDS = 0.25  # grpc.aio does not always wait for its thread when the last channel is freed
+_closed_at = 0.0
 _polling_processes: set[int] = set()
 """The IDs of the processes (this one or its ancestors) that had a grpc.aio thread at their last fork."""
 
@@ -36,6 +38,9 @@ _polling_processes: set[int] = set()
 def _record_polling_thread() -> None:
     # All grpc.aio channels share one thread. A child inherits its state but not the thread, so even a new
     # channel hangs or aborts the process. gRPC has no public way to ask whether the thread is running.
+    for thread in threading.enumerate():
+        if "_poll_wrapper" in thread.name and thread.is_alive():
+            thread.join(_closed_at + _THREAD_EXIT_SECONDS - real_clock.monotonic())
     if any("_poll_wrapper" in thread.name for thread in threading.enumerate()):
         _polling_processes.add(os.getpid())
     else:
@@ -118,6 +123,8 @@ class AsyncPool(AsyncMethods):
         # grpc.aio stops its thread only when the last channel is freed. Until then, a fork is unsafe.
         self._channels.clear()
         self._stubs.clear()
+        global _closed_at
+        _closed_at = real_clock.monotonic()
         if self._tokens and is_renewing:
             await asyncio.to_thread(self._tokens.join)
 

@@ -25,7 +25,7 @@ from hsm_pool.errors import InvalidField, Unauthenticated
 from tests.support.running_pool import CHANNEL_OPTIONS, until
 
 PROGRAM = f"""
-import asyncio, os, pathlib, signal, sys
+import asyncio, os, pathlib, signal, sys, threading
 from hsm_pool.client import aio, pool, waiting
 from hsm_pool.client.transport import channels
 
@@ -71,6 +71,25 @@ with asyncio.Runner() as runner:
         runner.run(step)
         in_child(lambda: asyncio.run(aio.AsyncPool.connect(sys.argv[1]).random_bytes(4)))
 """
+EXITING_THREAD_FORKS = """
+class ExitsOnceJoined(threading.Timer):
+    def join(self, timeout):
+        if timeout > 0:
+            self.cancel()
+        super().join(timeout)
+
+async def call():
+    async with aio.AsyncPool.connect(sys.argv[1]) as client:
+        return await client.random_bytes(4)
+
+aio._THREAD_EXIT_SECONDS = 60
+asyncio.run(call())
+thread = ExitsOnceJoined(60, print)
+thread.name = "_poll_wrapper"
+thread.daemon = True
+thread.start()
+in_child(lambda: asyncio.run(call()))
+"""
 
 
 @pytest.mark.slow
@@ -86,8 +105,9 @@ with asyncio.Runner() as runner:
                 "fork before the first call of any AsyncPool, or use the start method 'spawn'\n4\n"
             ),
         ),
+        (EXITING_THREAD_FORKS, "4\n"),
     ],
-    ids=["sync", "asyncio", "new-client"],
+    ids=["sync", "asyncio", "new-client", "just-closed"],
 )
 def test_a_client_in_a_forked_child_works_or_names_the_rule(servers, forks, expected):
     servers.write_connection_file()
