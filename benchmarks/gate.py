@@ -1,4 +1,4 @@
-"""The duration of ``.ci/run`` in fresh clones of HEAD, relative to that of an earlier commit."""
+"""The duration of the gate in fresh clones of HEAD, relative to that of an earlier commit."""
 
 from __future__ import annotations
 
@@ -30,12 +30,15 @@ _SAMPLE_SOURCE = inspect.getsource(textwrap)
 _INTERRUPTED = 130
 
 
+class GateFailedError(Exception):
+    """A run failed. It may have ended early or waited for a timeout, so its duration is not comparable."""
+
+
 @dataclass(frozen=True)
 class Run:
     """One run of the gate. ``speed`` is the mean of :func:`_machine_speed` during the run."""
 
     commit: str
-    exit_code: int
     seconds: float
     speed: float
 
@@ -49,9 +52,7 @@ def compare(rounds: Sequence[tuple[Run, Run]]) -> dict[str, Any]:
     now, before = zip(*rounds, strict=True)
     measured = sum(run.seconds for run in now) / sum(run.seconds for run in before)
     adjusted = sum(run.seconds * run.speed for run in now) / sum(run.seconds * run.speed for run in before)
-    if any(run.exit_code for run in now + before):
-        verdict = "gate-failed"  # it may have ended early, or waited for a timeout
-    elif max(measured, adjusted) <= _RATIO_MAX:
+    if max(measured, adjusted) <= _RATIO_MAX:
         verdict = "met"
     elif min(measured, adjusted) > _RATIO_MAX:
         verdict = "missed"
@@ -94,20 +95,34 @@ def _run_gate(commit: str, directory: Path) -> Run:
                 gate.wait(_SAMPLE_SECONDS)
     finally:
         gate.wait()  # Ctrl-C also reaches the gate, which then stops its pools
-    run = Run(commit, gate.returncode, time.monotonic() - began, fmean(speeds))
-    print(
-        f"run {number}: {run.seconds:.0f} s, speed {run.speed:.1f}, exit code {run.exit_code}",
-        file=sys.stderr,
-    )
-    if run.exit_code == 0:
-        shutil.rmtree(clone, ignore_errors=True)
+    if gate.returncode:
+        raise GateFailedError(f"the gate of {commit[:8]} exited with {gate.returncode}; see {log}")
+    run = Run(commit, time.monotonic() - began, fmean(speeds))
+    print(f"run {number}: {run.seconds:.0f} s, at {run.speed:.1f} computations/s", file=sys.stderr)
+    shutil.rmtree(clone, ignore_errors=True)
     return run
+
+
+def _measure(against: str, directory: Path, rounds: int) -> list[tuple[Run, Run]]:
+    commits = [earlier.resolve(name) for name in ("HEAD", against)]
+    for commit in commits:
+        git = ["git", "-C", str(_ROOT), "ls-tree", commit, ".ci/run"]
+        if not subprocess.check_output(git).startswith(b"100755"):
+            raise RuntimeError(f"{commit[:8]} has no executable .ci/run")
+    if directory.exists() or directory.is_relative_to(_ROOT):
+        raise RuntimeError(f"{directory} must be a new directory outside the checkout")
+    directory.mkdir(parents=True)
+    (directory / "shared").symlink_to(_ROOT.parent / "shared")  # where .ci/run looks for the vectors
+    now, before = (partial(_run_gate, commit, directory) for commit in commits)
+    return alternate(now, before, rounds)
 
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Print the comparison, and return 0 only if the target is met."""
     parser = argparse.ArgumentParser(prog="scripts/benchmark gate", description=__doc__)
-    parser.add_argument("directory", type=Path, help="a new directory for the clones and their logs")
+    parser.add_argument(
+        "directory", type=Path, help="a new directory outside the checkout, for clones and logs"
+    )
     parser.add_argument("--against", metavar="COMMIT", required=True, help="the earlier commit")
     parser.add_argument(
         "--rounds",
@@ -115,29 +130,22 @@ def main(argv: Sequence[str] | None = None) -> int:
         type=int,
         choices=range(1, _ROUNDS_MAX + 1),
         default=2,
-        help="runs of each commit (default: 2)",
+        help=f"runs of each commit, at most {_ROUNDS_MAX} (default: 2)",
     )
     parser.add_argument("--json", action="store_true", help="print one JSON object")
     arguments = parser.parse_args(argv)
-    directory = arguments.directory.resolve()
     try:
-        commits = [earlier.resolve(name) for name in ("HEAD", arguments.against)]
-        directory.mkdir()
-        (directory / "shared").symlink_to(_ROOT.parent / "shared")  # where .ci/run looks for the vectors
-        now, before = (partial(_run_gate, commit, directory) for commit in commits)
-        result = compare(alternate(now, before, arguments.rounds))
+        result = compare(_measure(arguments.against, arguments.directory.resolve(), arguments.rounds))
+        line = "{verdict}: measured {measured_ratio}, adjusted {adjusted_ratio}, target {target}"
+    except GateFailedError as error:
+        result = {"verdict": "gate-failed", "error": str(error)}
+        line = "{verdict}: {error}"
     except (OSError, RuntimeError, subprocess.CalledProcessError) as error:
         parser.error(str(error))
     except KeyboardInterrupt:
+        print(f"interrupted; the logs are in {arguments.directory}", file=sys.stderr)
         return _INTERRUPTED
-    if arguments.json:
-        print(json.dumps(result))
-    else:
-        print(
-            "{verdict}: measured {measured_ratio}, adjusted {adjusted_ratio}, target {target}".format(
-                **result
-            )
-        )
+    print(json.dumps(result) if arguments.json else line.format(**result))
     return int(result["verdict"] != "met")
 
 

@@ -50,14 +50,14 @@ def test_the_machine_s_speed_never_reverses_the_verdict_on_the_gate(work, verdic
 
     for speed, waiting in itertools.product([0.5, 0.95, 1, 1.05, 2], [0, 0.1, 0.5, 1]):
         seconds = work * (waiting + (1 - waiting) / speed)
-        found = compare([(Run("now", 0, seconds, speed), Run("earlier", 0, 1, 1))])["verdict"]
+        found = compare([(Run("now", seconds, speed), Run("earlier", 1, 1))])["verdict"]
         assert found == verdict or (found == "inconclusive" and speed != 1)
 
 
-@pytest.mark.parametrize("exit_codes", list(itertools.product([0, 1], repeat=2)))
-def test_the_gate_of_each_commit_runs_in_a_fresh_clone_and_must_pass(
-    exit_codes, tmp_path, monkeypatch, capsys
-):
+@pytest.mark.parametrize(
+    ("exit_codes", "runs"), [((0, 0), "now earlier earlier now"), ((1, 0), "now earlier"), ((0, 1), "now")]
+)
+def test_each_gate_runs_in_a_fresh_clone_until_one_fails(exit_codes, runs, tmp_path, monkeypatch, capsys):
     from benchmarks import earlier, gate
 
     root = tmp_path / "repository"
@@ -76,11 +76,12 @@ def test_the_gate_of_each_commit_runs_in_a_fresh_clone_and_must_pass(
 
     assert gate.main(arguments) == max(exit_codes)
     assert json.loads(capsys.readouterr().out)["verdict"] == ("gate-failed" if any(exit_codes) else "met")
-    with pytest.raises(SystemExit, match="2"):
-        gate.main(arguments)
+    for rejected in (tmp_path / "runs", root / "inside"):
+        with pytest.raises(SystemExit, match="2"):
+            gate.main([str(rejected), *arguments[1:]])
     logs = [log.read_text().strip() for log in sorted(tmp_path.glob("runs/*.log"))]
-    assert logs == ["now", "earlier", "earlier", "now"]
-    assert len(list(tmp_path.glob("runs/*/.venv"))) == 2 * sum(exit_codes)
+    assert logs == runs.split()
+    assert len(list(tmp_path.glob("runs/*/.venv"))) == sum(exit_codes)
 
 
 def test_overload_fails_on_a_lost_write_or_without_writes(
