@@ -120,9 +120,7 @@ def _measure(against: str, directory: Path, rounds: int) -> list[tuple[Run, Run]
 def main(argv: Sequence[str] | None = None) -> int:
     """Print the comparison, and return 0 only if the target is met."""
     parser = argparse.ArgumentParser(prog="scripts/benchmark gate", description=__doc__)
-    parser.add_argument(
-        "directory", type=Path, help="a new directory outside the checkout, for clones and logs"
-    )
+    parser.add_argument("directory", type=Path, help="a new directory outside the checkout")
     parser.add_argument("--against", metavar="COMMIT", required=True, help="the earlier commit")
     parser.add_argument(
         "--rounds",
