@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import grpc
 
 if TYPE_CHECKING:
-    from hsm_pool.common.settings import Identity
+    from hsm_pool.common.settings import Identity, PartitionSettings
 
 DIRECT = ("grpc.enable_http_proxy", 0)
 """The channel option that disables proxies."""
@@ -31,3 +31,8 @@ def open_channel(
     endpoint: str, tls: grpc.ChannelCredentials, options: Sequence[tuple[str, int]] = ()
 ) -> grpc.Channel:
     return grpc.secure_channel(endpoint, tls, options=(*options, DIRECT))
+
+
+def open_peers(settings: PartitionSettings, options: Sequence[tuple[str, int]]) -> dict[int, grpc.Channel]:
+    tls = credentials(settings.peer_plane)
+    return {peer.index: open_channel(peer.peer_endpoint, tls, options) for peer in settings.peers}

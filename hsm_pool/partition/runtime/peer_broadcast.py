@@ -30,11 +30,7 @@ class PeerBroadcast:
     """
 
     def __init__(self, settings: PartitionSettings) -> None:
-        credentials = inner_channels.credentials(settings.peer_plane)
-        self._channels = {
-            peer.index: inner_channels.open_channel(peer.peer_endpoint, credentials, _OPTIONS)
-            for peer in settings.peers
-        }
+        self._channels = inner_channels.open_peers(settings, _OPTIONS)
         self._stubs = {
             index: peer_pb2_grpc.PeerServiceStub(channel) for index, channel in self._channels.items()
         }

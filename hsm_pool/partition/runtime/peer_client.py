@@ -101,11 +101,7 @@ class PeerCosigning:
     """Sends this partition's audit checkpoints to its peers. :meth:`close` closes the channels."""
 
     def __init__(self, settings: PartitionSettings) -> None:
-        credentials = inner_channels.credentials(settings.peer_plane)
-        self._channels = {
-            peer.index: inner_channels.open_channel(peer.peer_endpoint, credentials, _OPTIONS)
-            for peer in settings.peers
-        }
+        self._channels = inner_channels.open_peers(settings, _OPTIONS)
 
     def __call__(self, index: int, request: peer_pb2.CosignRequest) -> peer_pb2.CosignResponse:
         """Send one audit log checkpoint to a peer for cosigning.
