@@ -141,8 +141,13 @@ def is_supported(directory: Path) -> bool:
     This requires a single-machine pool that uses the development token issuer. A pool that was created
     through the simulated Resource Manager cannot run a gateway of its own.
     """
+    return has_local_issuer(directory) and not load(directory).hosted
+
+
+def has_local_issuer(directory: Path) -> bool:
+    """Return whether the pool runs on one machine and has the development issuer."""
     has_issuer = (directory / "token-issuer" / "token-issuer.json").is_file()
-    return has_issuer and pool_settings(directory)["format"] == POOL_FORMAT and not load(directory).hosted
+    return has_issuer and pool_settings(directory)["format"] == POOL_FORMAT
 
 
 def load(directory: Path) -> CloudSettings:

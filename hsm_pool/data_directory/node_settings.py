@@ -10,7 +10,7 @@ from __future__ import annotations
 import codecs
 import json
 import os
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
@@ -67,15 +67,20 @@ def write(files: Mapping[Path, Content]) -> None:
     Raises:
         DirectoryRefused: A node's file is invalid. Nothing is written, so that its edit is not undone.
     """
-    for file in files:
-        if file.name in FILES and (error := error_in(file)):
-            raise DirectoryRefused(f"{file} is invalid: {error}; correct it before you change a setting")
+    check_replaceable(files)
     for file, content in files.items():
         before = file.lstat()
         mode = before.st_mode & 0o777
         write_atomically(file, (json.dumps(content, indent=2) + "\n").encode(), mode)
         if os.geteuid() == 0:
             set_file_owner(file, mode, before.st_uid, before.st_gid)
+
+
+def check_replaceable(files: Iterable[Path]) -> None:
+    """Raise DirectoryRefused if :func:`write` would."""
+    for file in files:
+        if file.name in FILES and (error := error_in(file)):
+            raise DirectoryRefused(f"{file} is invalid: {error}; correct it before you change a setting")
 
 
 def error_in(file: Path) -> str:

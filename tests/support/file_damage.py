@@ -26,7 +26,7 @@ def damage(file: Path, way: str) -> None:
 
 
 def start_without_processes(directory: Path, *accepted: str) -> local_cloud.LocalCloud:
-    damaged_files.check_before_start(directory, list(map(Path, accepted)))
+    damaged_files.check_before_start(directory, list(map(Path, accepted))).accept(directory)
     repair.before_start(directory)
     development_client.client_secret(directory / "token-issuer")
     pins.development_pin(directory)

@@ -15,6 +15,7 @@ from typing import Any, NoReturn, TypeVar
 
 import click
 
+from hsm_pool.cli.common import effects
 from hsm_pool.cli.common.exit_codes import FAILED, INTERRUPTED, Failure
 from hsm_pool.cli.common.suggestions import COMMAND, hint_lines
 from hsm_pool.cli.common.terminal import escape
@@ -102,7 +103,7 @@ def _show(error: click.ClickException) -> None:
     details = {
         "message": failure.message,
         "reason": failure.reason,
-        "definite": failure.definite,
+        "definite": failure.definite and not effects.has_changed(),
         "exit_code": failure.exit_code,
         "next": [line for line in hint_lines(failure.next_steps) if COMMAND.match(line)],
         "hints": [line for line in hint_lines(failure.next_steps) if not COMMAND.match(line)],
@@ -116,6 +117,7 @@ def _show(error: click.ClickException) -> None:
 
 def main(group: click.Group) -> NoReturn:
     """Run a click command group. Ctrl-C exits with code 130."""
+    effects.reset()
     _open_closed_streams()
     _escape_unencodable_output()
     gc.set_threshold(_ALLOCATIONS_PER_COLLECTION)

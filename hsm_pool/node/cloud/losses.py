@@ -6,10 +6,11 @@ import json
 import secrets
 import time
 import uuid
+from collections.abc import Collection
 from contextlib import closing, suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from hsm_pool.client.region_files import RegionFiles
 from hsm_pool.cloud.documents import DocumentStore
@@ -25,25 +26,53 @@ from hsm_pool.data_directory.pool_files import ADMISSION_POLICY, DirectoryRefuse
 from hsm_pool.node.cloud.extension import Extension
 from hsm_pool.node.files import inventory, table
 
+_POOLS: Final = ("hsms/", "regions/")
+_DATABASES: Final = (table.DOCUMENTS, *table.DELIVERY_DATABASES)
+
+
+def affected(directory: Path, name: str) -> list[Path]:
+    """Return the files and directories that :func:`accept` replaces or removes."""
+    path = directory / name
+    if name.startswith(_POOLS):
+        files = RegionFiles(directory, path.name)
+        return [path, files.extension, files.record_file]
+    if name == table.DOCUMENTS_KEY:
+        return [path, *(directory / database for database in table.existing(directory, _DATABASES))]
+    return [path]
+
+
+def check(directory: Path, names: Collection[str]) -> None:
+    """Raise DirectoryRefused if accepting these losses needs another file that is damaged too."""
+    if table.RESOURCES in names:
+        load = default_cloud_settings if cloud_settings.FILE in names else cloud_settings.load
+        _find_resources(directory, load(directory).hsm_name, state.Resources())
+    elif any(name.startswith(_POOLS) for name in names):
+        try:
+            state.read(directory / table.RESOURCES, must_exist=True)
+        except state.StateUnreadable as error:
+            raise DirectoryRefused(f"{error}; restore that file or accept its loss too") from None
+
+
+def rank(name: str) -> tuple[bool, bool]:
+    """A sort key that puts first the files that :func:`accept` reads to replace others."""
+    return name != cloud_settings.FILE, name != table.RESOURCES
+
 
 def accept(directory: Path, name: str) -> None:
     """Replace a file as ``Kind.loss`` describes. What is left of it is kept as ``NAME.damaged-TIME``.
 
-    Raises:
-        DirectoryRefused: Another file that is needed for this is damaged too.
+    Call :func:`check` first.
     """
     path = directory / name
-    if name.startswith(("hsms/", "regions/")):
+    if name.startswith(_POOLS):
         _give_up_pool(directory, path)
         return
-    if name == table.RESOURCES:
-        _find_resources(directory, state.Resources())  # fails before anything is changed
     _set_aside(path)
     if name == table.RESOURCES:
         with state.Store(path).transaction() as resources:
-            _find_resources(directory, resources)
+            _find_resources(directory, cloud_settings.load(directory).hsm_name, resources)
     elif name == table.DOCUMENTS_KEY:
-        for database in list(table.existing(directory, (table.DOCUMENTS, *table.DELIVERY_DATABASES))):
+        for database in list(table.existing(directory, _DATABASES)):
             accept(directory, database)
         write_atomically(path, secrets.token_bytes(32))
     elif path.suffix == ".db":
@@ -54,7 +83,7 @@ def accept(directory: Path, name: str) -> None:
     elif name == ADMISSION_POLICY:
         _set_aside(spare_files.copies(path)[1])
     elif name == cloud_settings.FILE:
-        cloud_settings.store(directory, cloud_settings.CloudSettings(name=_last_name(directory)))
+        cloud_settings.store(directory, default_cloud_settings(directory))
     inventory.forget(directory, name)
 
 
@@ -63,10 +92,6 @@ def _give_up_pool(directory: Path, pool: Path) -> None:
     if not nested_pools.is_missing(pool):
         return  # an extension that was removed with its primary
     files = RegionFiles(directory, pool.name)
-    try:
-        state.read(directory / table.RESOURCES, must_exist=True)
-    except state.StateUnreadable as error:
-        raise DirectoryRefused(f"{error}; restore that file or accept its loss first") from None
     with state.Store(directory / table.RESOURCES).transaction() as resources:
         if files.primary == directory:
             resources.first_pool_extension = None
@@ -85,19 +110,20 @@ def _set_aside(path: Path) -> None:
         path.rename(f"{path}.damaged-{time.time_ns()}")
 
 
-def _last_name(directory: Path) -> str:
+def default_cloud_settings(directory: Path) -> cloud_settings.CloudSettings:
+    """Return what replaces lost gateway settings: the defaults, with the name that the pool last had."""
     with suppress(OSError, ValueError, LookupError, TypeError):
         first = routes.read(directory / routes.FILE).first_pool
         if not first.has_any_name:
-            return first.name
-    return ""
+            return cloud_settings.CloudSettings(name=first.name)
+    return cloud_settings.CloudSettings()
 
 
-def _find_resources(directory: Path, resources: state.Resources) -> None:
+def _find_resources(directory: Path, hsm_name: str, resources: state.Resources) -> None:
     """List the pools that exist, so that the supervisor deletes no region and opens no firewall."""
     resources.first_pool_network = _network(directory)
     resources.first_pool_purge_protection = _is_protected(directory)
-    resources.first_pool_extension = _extension(directory, cloud_settings.load(directory).hsm_name)
+    resources.first_pool_extension = _extension(directory, hsm_name)
     for name in table.existing(directory, ["hsms/*/pool.json"]):
         pool = (directory / name).parent
         partition = node_settings.partition(pool, 0)

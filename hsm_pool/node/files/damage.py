@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import shlex
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -87,8 +87,7 @@ class Damage(NamedTuple):
         if self.recovery is Recovery.REBUILT:
             return f"mhsm-fabric replace {table.node_of(self.name)}"
         if self.can_be_given_up:
-            command = f"mhsm up --accept-loss {shlex.quote(str(self.path))}"
-            return f"{self.advice}\nwithout a copy, this command {self.kind.loss}:\n{command}"
+            return remedies([self])
         return self.advice
 
 
@@ -99,8 +98,23 @@ def describe(found: list[Damage]) -> str:
     return ", ".join(parts)
 
 
-def remedies(found: Iterable[Damage]) -> str:
-    return "\n".join(dict.fromkeys(each.remedy for each in found))
+def remedies(found: Sequence[Damage], accepted: Iterable[Path] = ()) -> str:
+    """Name all losses in one command, with those already ``accepted``: a start that lacks one is rejected."""
+    lines = [each.advice if each.can_be_given_up else each.remedy for each in found]
+    if lost := [each for each in found if each.can_be_given_up]:
+        lines.append(describe_losses(lost))
+        lines.append(shlex.join(accept_command([*accepted, *(each.path for each in lost)])))
+    return "\n".join(dict.fromkeys(lines))
+
+
+def describe_losses(lost: Iterable[Damage]) -> str:
+    """Return the line that introduces :func:`accept_command`."""
+    effects = "; it also ".join(dict.fromkeys(each.kind.loss for each in lost))
+    return f"without a copy, this command {effects}:"
+
+
+def accept_command(paths: Iterable[Path]) -> tuple[str, ...]:
+    return ("mhsm", "up", *(word for path in paths for word in ("--accept-loss", str(path))))
 
 
 def find(directory: Path, pool: dict[str, Any], prefix: str = "") -> list[Damage]:

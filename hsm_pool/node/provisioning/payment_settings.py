@@ -24,15 +24,13 @@ def stored(directory: Path) -> list[PaymentSettings | None]:
     return [partition.payment for partition in node_settings.partitions(directory)]
 
 
-def wanted(directory: Path, changes: Mapping[str, Any]) -> list[PaymentSettings | None]:
+def wanted(directory: Path, changes: Mapping[str, Any], excluded: set[int]) -> list[PaymentSettings | None]:
     """Return each partition's Payment HSM settings with ``changes`` applied, without storing them.
 
-    If the Payment HSM is not configured yet, free ports are chosen for it.
+    If the Payment HSM is not configured yet, free ports are chosen for it, other than ``excluded``.
     """
     current = [entry for entry in stored(directory) if entry]
     if len(current) < PARTITIONS:
-        chosen = (changes.get(name) for name in ("shared_endpoint", "plain_endpoint"))
-        excluded = ports.own_ports(directory) | {int(value.rpartition(":")[2]) for value in chosen if value}
         with port_reservations.locked() as reservations:
             free = ports.free_ports(PARTITIONS + 1, reservations.ports | excluded)
         shared, *own = (f"127.0.0.1:{port}" for port in free)

@@ -127,9 +127,15 @@ def rest_port(directory: Path) -> int | None:
     Raises:
         DirectoryRefused: The file that stores the port does not contain a valid port number.
     """
+    port = stored_rest_port(directory)
+    return None if not port or port in own_ports(directory) else port
+
+
+def stored_rest_port(directory: Path) -> int:
+    """Like :func:`rest_port`, but do not look for a conflict, and return 0 if no port is stored."""
     file = directory / REST_PORT_FILE
     if not file.is_file():
-        return None
+        return 0
     try:
         port = int(read_own_file(file, _REST_PORT_BYTES_MAX))
     except (ValueError, OSError) as error:
@@ -138,7 +144,7 @@ def rest_port(directory: Path) -> int | None:
         port = -1
     if not 0 <= port <= PORT_MAX:
         raise pool_files.DirectoryRefused(f"{file} must contain a port number")
-    return None if not port or port in own_ports(directory) else port
+    return port
 
 
 def set_rest_port(directory: Path, port: int) -> None:
@@ -174,12 +180,17 @@ def endpoints_of(partitions: Iterable[PartitionSettings]) -> Iterator[str]:
 
 def endpoints_in(directory: Path) -> list[str]:
     """Return each host:port on this machine that the pool in ``directory`` is configured to listen on."""
+    cloud = cloud_settings.load(directory)
+    gateway = [f"127.0.0.1:{port}" for port in (cloud.proxy_port, cloud.grpc_port) if port]
+    return endpoints_without_gateway(directory) + gateway
+
+
+def endpoints_without_gateway(directory: Path) -> list[str]:
     found = list(endpoints_of(node_settings.partitions(directory)))
     issuer = directory / "token-issuer" / "token-issuer.json"
     if issuer.is_file():
         found.append(settings_module.load(TokenIssuerSettings, issuer).endpoint)
-    cloud = cloud_settings.load(directory)
-    return found + [f"127.0.0.1:{port}" for port in (cloud.proxy_port, cloud.grpc_port) if port]
+    return found
 
 
 def first_taken(endpoints: Iterable[str]) -> TakenPort | None:

@@ -52,7 +52,7 @@ class InProcessPool(PoolAccess):
         new = NewPool(**{"attended": True, "recoverable_days": 90, "etcd_binary": "etcd", **choices})
         provision(directory, new)
         if payment:
-            payment_settings.store(directory, payment_settings.wanted(directory, {}))
+            payment_settings.store(directory, payment_settings.wanted(directory, {}, set()))
         self.attended = new.attended
         self.clock = Clock()
         self._store: Any = MemoryStore()

@@ -23,7 +23,7 @@ def test_accepting_a_loss_needs_this_machines_log(tmp_path):
     with pytest.raises(Failure, match="is not a missing or damaged file"):
         damaged_files.check_before_start(directory, [directory / "nodes/0/store"])
     (node / "store-member.json").write_text('{"admission": 2, "counter": 5, "rejected": true}')
-    damaged_files.check_before_start(directory, [node / "store"])
+    damaged_files.check_before_start(directory, [node / "store"]).accept(directory)
     record = json.loads((node / "store-member.json").read_text())
     assert (record["admission"], record["rejected"]) == (2, False)
     assert record["counter"] > 10**12

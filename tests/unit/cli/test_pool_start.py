@@ -150,7 +150,7 @@ def test_up_waits_for_leftover_processes_of_a_killed_pool(
     """However long it takes: a killed etcd member exits only after its pending disk writes finish."""
     endpoint = endpoints_in(directory)[0]
     command = [sys.executable, "-c", _LISTENER, endpoint.rpartition(":")[2], str(directory / "nodes")]
-    monkeypatch.setattr(pool_start, "_PORT_SECONDS", 0.0)
+    monkeypatch.setattr(pool_start, "PORT_SECONDS", 0.0)
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as left:
         assert left.stdout
         assert left.stdout.readline() == "listens\n"

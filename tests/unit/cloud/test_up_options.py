@@ -7,12 +7,12 @@ import socket
 import pytest
 
 from hsm_pool.cli.common.exit_codes import Failure
-from hsm_pool.cli.pool.up.pool_settings import store_cloud_options
 from hsm_pool.data_directory import cloud_settings
 from hsm_pool.data_directory.pool_files import DirectoryRefused
 from hsm_pool.node.provisioning import ports
 from hsm_pool.node.provisioning.layout import NewPool, provision
 from tests.support.running_pool import mhsm
+from tests.support.up_options import save
 
 
 @pytest.fixture
@@ -25,15 +25,15 @@ def test_choices_are_stored_and_the_gateway_keeps_its_port(directory):
     ports.reserve_stored(directory)
     port = cloud_settings.load(directory).proxy_port
     assert port in ports.own_ports(directory)
-    store_cloud_options(directory, {"name": "Contoso", "allowed_hosts": ("*.test",)})
-    store_cloud_options(directory, {"managed_hsms_max": 5})
+    save(directory, cloud={"name": "Contoso", "allowed_hosts": ("*.test",)})
+    save(directory, cloud={"managed_hsms_max": 5})
     ports.reserve_stored(directory)
     assert cloud_settings.load(directory) == cloud_settings.CloudSettings("Contoso", port, ("*.test",), 5)
-    store_cloud_options(directory, {"allowed_hosts": ("none",)})
+    save(directory, cloud={"allowed_hosts": ("none",)})
     assert cloud_settings.load(directory).allowed_hosts == ()
-    store_cloud_options(directory, {"webhook_hosts": ("app:80",), "listen": "127.0.0.2"})
+    save(directory, cloud={"webhook_hosts": ("app:80",), "listen": "127.0.0.2"})
     assert cloud_settings.load(directory).webhook_hosts == ("app:80",)
-    store_cloud_options(directory, {"webhook_hosts": ("none",)})
+    save(directory, cloud={"webhook_hosts": ("none",)})
     assert cloud_settings.load(directory).webhook_hosts == ()
 
 
@@ -46,7 +46,7 @@ def test_a_taken_port_or_name_is_rejected(directory):
             ({"name": "Second"}, "another Managed HSM"),
         ):
             with pytest.raises(Failure, match=message):
-                store_cloud_options(directory, chosen)
+                save(directory, cloud=chosen)
     assert cloud_settings.load(directory) == cloud_settings.CloudSettings()
 
 

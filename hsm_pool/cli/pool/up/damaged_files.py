@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 from pathlib import Path
 
 import click
 
+from hsm_pool.cli.common import effects
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.suggestions import print_next_steps, quote, with_pool_options
 from hsm_pool.cli.common.terminal import echo, warn
@@ -27,34 +29,63 @@ accept_loss_option = click.option(
 )
 
 
-def check_before_start(directory: Path, accepted: Sequence[Path]) -> None:
-    """Restore a stopped pool's settings, and warn of other damage. Exit if the pool must not start."""
+@dataclass(frozen=True, slots=True)
+class Losses:
+    """The validated arguments of --accept-loss."""
+
+    files: Sequence[damage.Damage] = ()
+    affected: Sequence[Path] = ()
+    """The files and directories that will be replaced or removed."""
+    outdated_node: int | None = None
+
+    def includes(self, path: Path) -> bool:
+        return any(map(path.is_relative_to, self.affected))
+
+    def accept(self, directory: Path) -> None:
+        if self == Losses():
+            return
+        from hsm_pool.cli.pool.up import outdated_disk  # both are slow to import
+        from hsm_pool.node.cloud import losses
+
+        effects.record_change()
+        for each in sorted(self.files, key=lambda file: losses.rank(file.name)):
+            losses.accept(each.directory, each.name)
+            echo(f"continuing without {each.path}, which {each.kind.loss}", err=True)
+        if self.outdated_node is not None:
+            outdated_disk.accept(directory, self.outdated_node)
+
+
+def check_before_start(directory: Path, accepted: Sequence[Path]) -> Losses:
+    """Restore a stopped pool's settings, and warn of other damage. Exit if the pool must not start.
+
+    The caller accepts the returned losses once it has validated its other options.
+    """
     if supervisor_process_id(directory) is not None:
         if accepted:
             fail(
                 "the pool is running: stop it to use --accept-loss", "mhsm down\nthen run this command again"
             )
-        return
+        return Losses()
     found = damage.find_in_all_pools(directory)
     if restorable := {each.directory for each in found if each.recovery is Recovery.RESTORED}:
         for pool in restorable:
             for path in inventory.restore_settings(pool):
                 warn(f"{path} was missing or damaged; restored it as of the last run")
         found = damage.find_in_all_pools(directory)
-    if accepted:
-        _accept(directory, accepted, found)
-        found = damage.find_in_all_pools(directory)
+    losses = _check_losses(directory, accepted, found) if accepted else Losses()
+    found = [each for each in found if not losses.includes(each.path)]
     if fatal := [each for each in found if each.stops == "pool" and each.directory == directory]:
         # Name the other files too, so that one restore is enough.
         if others := [each for each in found if each not in fatal and not each.is_reissued]:
             warn(damage.describe(others))
-        fail(damage.describe(fatal), damage.remedies(fatal), reason=REASON)
+        fail(damage.describe(fatal), damage.remedies(fatal, accepted), reason=REASON)
     if reissued := [each for each in found if each.is_reissued]:
         warn(f"{damage.describe(reissued)}; reissuing")
     _warn_of_damage(directory, [each for each in found if not each.is_reissued])
+    return losses
 
 
-def _accept(directory: Path, accepted: Sequence[Path], found: list[damage.Damage]) -> None:
+def _check_losses(directory: Path, accepted: Sequence[Path], found: list[damage.Damage]) -> Losses:
     from hsm_pool.cli.pool.up import outdated_disk  # both are slow to import
     from hsm_pool.node.cloud import losses
 
@@ -71,11 +102,10 @@ def _accept(directory: Path, accepted: Sequence[Path], found: list[damage.Damage
         if not each.kind.loss:
             fail(f"--accept-loss does not apply to {each.path}", each.remedy)
         chosen.append(each)
-    for each in chosen:
-        losses.accept(each.directory, each.name)
-        echo(f"continuing without {each.path}, which {each.kind.loss}", err=True)
-    if outdated_node is not None:
-        outdated_disk.accept(directory, outdated_node)
+    for pool in {each.directory for each in chosen}:
+        losses.check(pool, [each.name for each in chosen if each.directory == pool])
+    affected = [path for each in chosen for path in losses.affected(each.directory, each.name)]
+    return Losses(chosen, affected, outdated_node)
 
 
 def _warn_of_damage(directory: Path, found: list[damage.Damage]) -> None:

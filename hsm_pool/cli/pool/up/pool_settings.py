@@ -1,10 +1,14 @@
-"""Turns the options of ``mhsm up`` into the settings of a new pool, or into changes to an existing pool."""
+"""Turns the options of ``mhsm up`` into the settings of a new pool, or into changes to an existing pool.
+
+Each ``plan_`` function exits if the pool cannot use its options, and returns the writes that save them.
+"""
 
 from __future__ import annotations
 
 import warnings
-from collections.abc import Collection
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
@@ -13,7 +17,7 @@ from hsm_pool.cli.common.input_files import errors_for_file, read_value
 from hsm_pool.cli.common.suggestions import command_line_with
 from hsm_pool.cli.pool import strict_options
 from hsm_pool.cli.pool.setup_command import find_or_fetch_etcd
-from hsm_pool.cli.pool.up import rest_format_options, start_failures
+from hsm_pool.cli.pool.up import rest_format_options
 from hsm_pool.cli.pool.up.up_options import PaymentOptions, PoolOptions
 from hsm_pool.client.command_failures import ETCD_UNUSABLE
 from hsm_pool.client.region_files import RegionFiles
@@ -28,21 +32,25 @@ from hsm_pool.common.settings import (
     check_external_key_manager,
 )
 from hsm_pool.data_directory import cloud_settings, node_settings, pool_files
+from hsm_pool.data_directory.cloud_settings import CloudSettings
 from hsm_pool.limits import ATTESTATION_AUTHORITIES_MAX
 from hsm_pool.node.etcd import etcd_binary
-from hsm_pool.node.files import inventory, table
+from hsm_pool.node.files import inventory
 from hsm_pool.node.process_control.process_facts import supervisor_process_id
 from hsm_pool.node.provisioning import ports, stored_rest_formats
 
 if TYPE_CHECKING:
+    from hsm_pool.cli.pool.up.damaged_files import Losses
     from hsm_pool.node.provisioning import layout
 
+Write = Callable[[], None]
 _HOST_LISTS = ("allowed_hosts", "webhook_hosts")
 NO_GATEWAY = (
     "--name, --listen, --proxy-port, --grpc-port, --allow-host, --webhook-host and --managed-hsms-max "
     "need a pool that runs on one machine and has the development issuer"
 )
 NO_REST_PORT = "--rest-port needs a pool that runs on one machine and has a token issuer"
+NO_CREDENTIALS = "client credentials need a pool that runs on one machine and has the development issuer"
 _DESCRIPTION_BYTES_MAX = 64 * 1024
 """Maximum size of a file that describes a store, token issuer or attestation authority."""
 
@@ -76,8 +84,10 @@ def new_pool(options: PoolOptions, *, find_etcd: bool) -> layout.NewPool:
     )
 
 
-def store_options(directory: Path, options: PoolOptions, explicit: Collection[str]) -> None:
-    """Save the options that the user gave for an existing pool. Exit if an option cannot be changed."""
+def plan_options(
+    directory: Path, options: PoolOptions, explicit: Collection[str], nested: Collection[Path]
+) -> list[Write]:
+    """``nested`` has the directories of the additional Managed HSMs and regions."""
     try:
         pool = pool_files.pool_settings(directory)
     except (OSError, ValueError, pool_files.DirectoryRefused) as refused:
@@ -101,7 +111,7 @@ def store_options(directory: Path, options: PoolOptions, explicit: Collection[st
 
         etcd_change.check(directory, chosen_etcd)
     if not explicit:
-        return
+        return []
     from hsm_pool.node.provisioning import (  # slow: they import the X.509 library
         pool_firmware,
         stored_options,
@@ -109,21 +119,24 @@ def store_options(directory: Path, options: PoolOptions, explicit: Collection[st
 
     wanted = replace(new_pool(options, find_etcd=False), etcd_binary=chosen_etcd)
     try:
-        files = stored_options.changed_files(directory, wanted, explicit, table.nested_pools(directory))
+        files = stored_options.changed_files(directory, wanted, explicit, nested)
     except stored_options.ImmutableOption as fixed:
         fail(str(fixed), "omit the option, or choose another --data-dir")
+    writes: list[Write] = []
     if options.rest_formats and options.rest_formats != stored_rest_formats.load(directory):
-        require_stopped(directory)
-        stored_rest_formats.store(directory, options.rest_formats)
-    if not files and not rest_port:
-        return
-    require_stopped(directory)
+        writes.append(partial(stored_rest_formats.store, directory, options.rest_formats))
     if options.firmware_repository and pool_firmware.repository_of(directory) is None:
-        pool_firmware.pin_root(directory, pool_firmware.first_root(options.firmware_repository))
-    node_settings.write(files)
+        root = pool_firmware.first_root(options.firmware_repository)
+        writes.append(partial(pool_firmware.pin_root, directory, root))
+    if files:
+        writes.append(partial(node_settings.write, files))
     if rest_port:
-        inventory.forget(directory, ports.REST_PORT_FILE)
-        ports.set_rest_port(directory, rest_port)
+        writes.append(partial(inventory.forget, directory, ports.REST_PORT_FILE))
+        writes.append(partial(ports.set_rest_port, directory, rest_port))
+    if writes:
+        require_stopped(directory)
+    node_settings.check_replaceable(files)
+    return writes
 
 
 def _check_settings(directory: Path, nodes: list[int]) -> None:
@@ -139,85 +152,69 @@ def _check_settings(directory: Path, nodes: list[int]) -> None:
 
 
 def _changed_rest_port(directory: Path, wanted: int | None) -> int | None:
-    """Return the new REST port, or None if it is unchanged. Exit if the pool cannot use it."""
+    """Return the new REST port, or None if it is unchanged. Exit if the pool has no such port."""
     try:
-        if wanted in (ports.rest_port(directory), None):
+        if wanted in (ports.stored_rest_port(directory), None):
             return None
     except pool_files.DirectoryRefused as damaged:
         if wanted is None:
             fail(str(damaged), "mhsm up --rest-port PORT")
     if not ports.has_shared_port(directory):
         fail(NO_REST_PORT, "mhsm up")
-    if wanted in ports.own_ports(directory):
-        fail(f"--rest-port: the pool already uses port {wanted} for something else", "choose another port")
-    if taken := ports.first_taken([f"127.0.0.1:{wanted}"]):
-        fail(f"--rest-port: {start_failures.explain_port_in_use(taken)[0]}", "choose another port")
     return wanted
 
 
-def store_cloud_options(directory: Path, chosen: dict[str, Any]) -> None:
-    """Save the gateway options that the user gave. Exit with an error if the pool cannot use them."""
-    if not chosen:
-        return
-    if not cloud_settings.is_supported(directory):
-        fail(NO_GATEWAY, "mhsm up")
-    chosen = chosen | {name: () for name in _HOST_LISTS if chosen.get(name) == ("none",)}
-    stored = cloud_settings.load(directory)
-    wanted = replace(stored, **chosen)
-    if wanted == stored:
-        return
-    if wanted.is_exposed and wanted.allowed_hosts:
+def wanted_cloud(stored: CloudSettings, chosen: Mapping[str, Any]) -> CloudSettings:
+    """Return the gateway's settings with the chosen ones. Exit if they conflict."""
+    cleared: dict[str, Any] = {name: () for name in _HOST_LISTS if chosen.get(name) == ("none",)}
+    wanted = replace(stored, **{**chosen, **cleared})
+    if wanted != stored and wanted.is_exposed and wanted.allowed_hosts:
         fail(
             f"the gateway cannot forward to other hosts while it listens on {wanted.listen}",
             "mhsm up --allow-host none\nmhsm up --listen 127.0.0.1\nmhsm run --allow-host PATTERN -- COMMAND",
         )
+    return wanted
+
+
+def plan_cloud_options(directory: Path, chosen: Mapping[str, Any], stored: CloudSettings) -> list[Write]:
+    if chosen and not cloud_settings.has_local_issuer(directory):
+        fail(NO_GATEWAY, "mhsm up")
+    wanted = wanted_cloud(stored, chosen)
+    if wanted == stored:
+        return []
     require_stopped(directory)
     if wanted.name and cloud_settings.hosted_directory(directory, wanted.name).exists():
         fail(f"--name: another Managed HSM is named {wanted.name}", "choose another name")
     is_renamed = wanted.hsm_name.lower() != stored.hsm_name.lower()
     if is_renamed and RegionFiles(directory, stored.hsm_name).record_file.exists():
         fail("--name: a Managed HSM with an extended region cannot be renamed", "remove the region first")
-    used = {*ports.own_ports(directory), ports.rest_port(directory)}
-    for option, port, previous in (
-        ("--proxy-port", wanted.proxy_port, stored.proxy_port),
-        ("--grpc-port", wanted.grpc_port, stored.grpc_port),
-    ):
-        if port in {0, previous}:
-            continue
-        if port in used:
-            fail(f"{option}: the pool already uses port {port}", "choose another port")
-        if taken := ports.first_taken([f"127.0.0.1:{port}"]):
-            fail(f"{option}: {start_failures.explain_port_in_use(taken)[0]}", "choose another port")
-        used.add(port)
-    cloud_settings.store(directory, wanted)
+    return [partial(cloud_settings.store, directory, wanted)]
 
 
-def store_payment_options(directory: Path, options: PaymentOptions) -> None:
-    """Save the Payment HSM options that the user gave. Exit with an error if the pool cannot use them."""
+def plan_payment_options(directory: Path, options: PaymentOptions, used_ports: set[int]) -> list[Write]:
     if options == PaymentOptions():
-        return
+        return []
     from hsm_pool.node.provisioning import payment_settings  # only a pool with a Payment HSM loads its code
 
     if pool_files.pool_settings(directory)["format"] != pool_files.POOL_FORMAT:
         if options == PaymentOptions(payment=False):
-            return
+            return []
         fail("--payment is for a pool on one machine", "mhsm help payment")
-    current, changes = payment_settings.stored(directory), _payment_changes(options)
-    chosen: list[PaymentSettings | None] = [None] * len(current)
+    current = payment_settings.stored(directory)
     is_enabled = any(current) if options.payment is None else options.payment
+    changes = payment_changes(options, is_enabled=is_enabled)
+    chosen: list[PaymentSettings | None] = [None] * len(current)
     if is_enabled:
-        chosen = payment_settings.wanted(directory, changes)
-    elif changes:
-        fail("the --payment-... options need --payment", "mhsm help payment")
+        chosen = payment_settings.wanted(directory, changes, used_ports)
     if chosen == current:
-        return
+        return []
     require_stopped(directory)
-    if chosen[0]:
-        _check_payment_ports(directory, chosen[0], current[0])
-    payment_settings.store(directory, chosen)
+    node_settings.check_replaceable(directory.glob(f"nodes/[0-9]/{node_settings.PARTITION_FILE}"))
+    return [partial(payment_settings.store, directory, chosen)]
 
 
-def _payment_changes(options: PaymentOptions) -> dict[str, int | str | None]:
+def payment_changes(options: PaymentOptions, *, is_enabled: bool) -> dict[str, int | str | None]:
+    """Return the chosen fields of ``PaymentSettings``. Exit if there are any without a Payment HSM."""
     numbers = {
         "header_bytes": options.payment_header_bytes,
         "pin_failures_max": options.payment_pin_failures_max,
@@ -231,42 +228,35 @@ def _payment_changes(options: PaymentOptions) -> dict[str, int | str | None]:
     ):
         if port is not None:
             changes[name] = f"127.0.0.1:{port}" if port else None
+    if changes and not is_enabled:
+        fail("the --payment-... options need --payment", "mhsm help payment")
     return changes
 
 
-def _check_payment_ports(directory: Path, chosen: PaymentSettings, current: PaymentSettings | None) -> None:
-    released = {current.shared_endpoint, current.plain_endpoint} if current else set()
-    used = {*ports.endpoints_in(directory), f"127.0.0.1:{ports.rest_port(directory)}"} - released
-    for endpoint in filter(None, (chosen.shared_endpoint, chosen.plain_endpoint)):
-        if endpoint in used:
-            fail(f"the pool already uses {endpoint} for something else", "choose another port")
-        if taken := ports.first_taken([endpoint]):
-            fail(start_failures.explain_port_in_use(taken)[0], "choose another port")
-        used.add(endpoint)
-
-
-def store_metrics_address(directory: Path, address: str | None) -> None:
+def plan_metrics_address(directory: Path, address: str | None) -> list[Write]:
     if address is None:
-        return
-    for pki in directory.glob("nodes/[0-9]/pki"):
-        file = pki / metrics_address.FILE
-        if metrics_address.read(file) != address:
-            require_stopped(directory)
-            write_atomically(file, address.encode())
+        return []
+    files = [pki / metrics_address.FILE for pki in directory.glob("nodes/[0-9]/pki")]
+    changed = [file for file in files if metrics_address.read(file) != address]
+    if changed:
+        require_stopped(directory)
+    return [partial(write_atomically, file, address.encode()) for file in changed]
 
 
-def store_credentials(directory: Path, chosen: dict[str, str]) -> None:
-    """Save the chosen client id and secret, given by file name. Exit if the pool cannot use them."""
+def plan_credentials(directory: Path, chosen: Mapping[str, str], losses: Losses) -> list[Write]:
+    """``chosen`` has the client ID and secret by file name."""
     issuer = directory / "token-issuer"
     if chosen and not (issuer.is_dir() and (directory / "clients" / "administrator.crt").is_file()):
-        fail("client credentials need a pool that runs on one machine and has the development issuer")
+        fail(NO_CREDENTIALS)
+    writes: list[Write] = []
     for name, value in chosen.items():
         file = issuer / name
-        if file.is_file() and file.read_text(encoding="utf-8") == value:
+        if file.is_file() and not losses.includes(file) and file.read_bytes() == value.encode():
             continue
         require_stopped(directory, "credentials")
-        inventory.forget(directory, f"{issuer.name}/{name}")
-        write_atomically(file, value.encode())
+        writes.append(partial(inventory.forget, directory, f"{issuer.name}/{name}"))
+        writes.append(partial(write_atomically, file, value.encode()))
+    return writes
 
 
 def usable_etcd(configured: str | None) -> str:

@@ -38,7 +38,7 @@ _EARLY_SECONDS = 5.0
 
 A start that takes longer indicates a busy machine or a problem, so polling then slows down.
 """
-_PORT_SECONDS = 5.0
+PORT_SECONDS = 5.0
 """How long to wait for another process to release a port."""
 _FAULT_SECONDS = 10.0
 """How long this machine's partition may listen but be unreachable before a background start fails."""
@@ -341,7 +341,7 @@ class PoolStart:
             if self._is_supervised():  # another command started the pool first, so the ports are its own
                 return
             # A killed process of this pool exits only when its pending disk I/O completes.
-            timeout = self._timeout_seconds if ports.is_left_of(self._directory, taken) else _PORT_SECONDS
+            timeout = self._timeout_seconds if ports.is_left_of(self._directory, taken) else PORT_SECONDS
             if taken.data_directory or time.monotonic() - began > timeout:
                 why, next_steps = start_failures.explain_port_in_use(
                     taken, is_rest_port=taken.port == rest_port

@@ -26,14 +26,18 @@ def check_temporary_pool(*other_programs: str) -> None:
     programs.require(*other_programs)
 
 
-def check_stored_pool(directory: Path) -> None:
+def check_stored_pool(directory: Path, *, replaces_etcd: bool = False, adds_firmware: bool = False) -> None:
     """Exit if a program that a pool's settings call for is not installed, and warn about wrong routes."""
     for file in directory.glob(f"nodes/*/{node_settings.AGENT_FILE}"):
         try:
             member = settings.load(settings.NodeSettings, file).store_member
         except (OSError, ValueError):
             continue  # the supervisor reports a damaged file
-        if member and not Path(etcd_binary.configured_or_fallback(member.binary)).is_file():
+        if (
+            member
+            and not replaces_etcd
+            and not Path(etcd_binary.configured_or_fallback(member.binary)).is_file()
+        ):
             message = f"etcd was not found, and the pool's {member.binary} no longer exists"
             fail(message, "mhsm setup", reason=ETCD_UNUSABLE)
         if member and not member.peer_url.startswith("https://127."):
@@ -41,5 +45,5 @@ def check_stored_pool(directory: Path) -> None:
 
             for route in describe_wrong_routes(member):
                 warn(route)
-    if any(directory.glob("nodes/*/firmware/*")):
+    if adds_firmware or any(directory.glob("nodes/*/firmware/*")):
         programs.require("env")  # starts a partition from a firmware image

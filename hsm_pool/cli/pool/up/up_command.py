@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from hsm_pool.cli.common import programs
+from hsm_pool.cli.common import effects, programs
 from hsm_pool.cli.common.exit_codes import FAILED, INTERRUPTED, LOCKED, UNREACHABLE, Failure, fail
 from hsm_pool.cli.common.input_files import read_token
 from hsm_pool.cli.common.options import data_directory_option, json_option
@@ -32,7 +32,7 @@ from hsm_pool.cli.pool.up import (
     hardening_option,
     pool_settings,
     pool_start,
-    prerequisites,
+    start_plan,
     store_quota,
     task_limit,
     up_options,
@@ -44,10 +44,11 @@ from hsm_pool.client.connection import load_connection
 from hsm_pool.common.files.atomic_write import write_atomically
 from hsm_pool.common.health import starting
 from hsm_pool.data_directory import development_client, pool_files
-from hsm_pool.errors import InvalidField, MHSMError
+from hsm_pool.errors import MHSMError
 from hsm_pool.identity import issuer_key_cache
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.process_control.log_follower import LogFollower
+from hsm_pool.node.process_control.process_facts import supervisor_process_id
 from hsm_pool.tools.harness.interruption import interruptible
 
 if TYPE_CHECKING:
@@ -100,12 +101,19 @@ def up(
     The exit code is 5 if no partition can serve, unless the pool waits for its officers.
     """
     directory = data_dir.absolute()
-    damaged_files.check_before_start(directory, accept_loss)
+    losses = damaged_files.check_before_start(directory, accept_loss)
     source = seed_file or context.obj  # see with_loaded_seed
     seed = apply_command.seed_for_start(source, directory, activate=activate, azure_policy=azure_policy)
-    credentials = _chosen_credentials(context, client_id, client_secret_file)
-    cloud_changes = up_options.given(context, cloud)
-    if cloud_changes and pool.tokens != "development":
+    request = start_plan.Request(
+        pool=pool,
+        explicit=up_options.given(context, pool),
+        cloud=up_options.given(context, cloud),
+        payment=payment_options,
+        metrics_address=metrics_address,
+        credentials=_chosen_credentials(context, client_id, client_secret_file),
+        activate=activate,
+    )
+    if request.cloud and pool.tokens != "development":
         fail(pool_settings.NO_GATEWAY, "mhsm up --help")
     if export_ca:
         _check_export_directory(export_ca)
@@ -113,6 +121,8 @@ def up(
     hardening_option.apply(directory, disable_hardening)
     with interruptible(), task_limit.explained(), ExitStack() as stack:
         is_new = not pool_files.is_pool(directory)
+        if is_new:
+            start_plan.check_new_pool(directory, request)
         launcher = SupervisorLauncher(directory, start_timeout)
         may_fork = is_new and (activate or pool.testing) and not foreground
         stack.enter_context(launcher.preloading() if may_fork else nullcontext())
@@ -120,15 +130,7 @@ def up(
         created = is_new and _create_pool(directory, pool)
         if not created:
             launcher.discard_preloader()
-            cloud_options.refuse_hosted(directory)
-            pool_settings.store_options(directory, pool, up_options.given(context, pool))
-        pool_settings.store_cloud_options(directory, cloud_changes)
-        pool_settings.store_payment_options(directory, payment_options)
-        pool_settings.store_metrics_address(directory, metrics_address)
-        pool_settings.store_credentials(directory, credentials)
-        if activate and _is_one_machine_of_three(directory):
-            fail("--activate is for a pool on one machine", "mhsm help machines")
-        _check_admission_policy(directory)
+        writes = start_plan.plan(directory, request, losses, created=created)
         start = pool_start.PoolStart(
             directory,
             attached=foreground,
@@ -136,11 +138,12 @@ def up(
             timeout_seconds=start_timeout,
             launcher=launcher,
         )
-        if not start.joined:
-            prerequisites.check_stored_pool(directory)
-            store_quota.check(directory)
         if foreground:
             stack.enter_context(_in_foreground(directory, start))
+        stack.enter_context(start_plan.applied(directory, losses, writes))
+        stack.enter_context(_settled_on_failure(directory, start))
+        if not start.joined:
+            store_quota.check(directory)
         with nullcontext() if start.joined else starting.marked(directory):
             is_stopped = region_files.condition(directory) != "running"
             if activate and not is_stopped:
@@ -170,6 +173,20 @@ def up(
         from hsm_pool.cli.pool.up import up_report
 
         up_report.report_started(directory, states, start, created=created, as_json=as_json)
+
+
+@contextmanager
+def _settled_on_failure(directory: Path, start: pool_start.PoolStart) -> Iterator[None]:
+    """If the block fails, stop a foreground pool. A pool that it leaves running counts as a change."""
+    try:
+        yield
+    except BaseException:
+        if start.attached:
+            with suppress(KeyboardInterrupt):
+                start.end()
+        elif not start.joined and supervisor_process_id(directory) is not None:
+            effects.record_change()
+        raise
 
 
 def _report_outage(
@@ -237,8 +254,6 @@ def _create_pool(directory: Path, options: PoolOptions) -> bool:
     new = pool_settings.new_pool(options, find_etcd=True)
     if new.pool_id and new.external_store:  # the id separates the pools that share a store
         fail("--tenant-id and --external-store cannot be combined", "mhsm up --help")
-    if new.rest_port and new.tokens is None:
-        fail(pool_settings.NO_REST_PORT, "mhsm up --help")
     try:
         pool_start.check_disk_space(directory, pool_start.NEW_POOL_BYTES)
         pool_id = layout.provision(directory, new)
@@ -250,12 +265,9 @@ def _create_pool(directory: Path, options: PoolOptions) -> bool:
         if isinstance(error, OSError):
             raise
         fail(str(error), "choose another --data-dir")
+    effects.record_change()
     echo(f"created pool {pool_id} in {directory}", err=True)
     return True
-
-
-def _is_one_machine_of_three(directory: Path) -> bool:
-    return bool(pool_files.pool_settings(directory)["format"] == pool_files.MACHINE_FORMAT)
 
 
 def _prepare_payment(directory: Path) -> None:
@@ -434,23 +446,10 @@ def _generate_officers() -> NewOfficers:
     return new_officers.generate()
 
 
-def _check_admission_policy(directory: Path) -> None:
-    """Exit if the admission policy file is invalid, because the partitions would fail to start."""
-    file = directory / pool_files.ADMISSION_POLICY
-    if not file.exists():
-        return
-    from hsm_pool.partition.attestation import admission_policy  # slow to import
-
-    try:
-        admission_policy.own_policy(file)
-    except InvalidField as error:
-        fail(error.message, f"correct {file}, or remove it for the default")
-
-
 def _check_export_directory(target: Path) -> None:
-    """Create the directory of --export-ca, or exit if this user cannot write to it."""
-    target.mkdir(parents=True, exist_ok=True)
-    if not os.access(target, os.W_OK | os.X_OK):
+    """Exit if this user cannot create the directory of --export-ca, or write to it."""
+    existing = next(path for path in (target, *target.absolute().parents) if os.path.lexists(path))
+    if not (existing.is_dir() and os.access(existing, os.W_OK | os.X_OK)):
         fail(
             f"--export-ca: user {os.geteuid()} cannot write to {target}",
             "make the directory writable for that user, or choose another",
@@ -475,6 +474,8 @@ def _export_ca_certificates(directory: Path, target: Path) -> None:
     alone, bundle, trust_store = (
         target / f"mhsm-{name}" for name in ("ca.crt", "ca-bundle.crt", "truststore.p12")
     )
+    effects.record_change()
+    target.mkdir(parents=True, exist_ok=True)
     write_atomically(alone, b"".join(map(Path.read_bytes, own)))
     write_authorities(bundle, *own)
     write_atomically(trust_store, java_trust_store(bundle.read_bytes()))

@@ -10,7 +10,7 @@ from dataclasses import replace
 import pytest
 
 from hsm_pool.cli.common.exit_codes import Failure
-from hsm_pool.cli.pool.up import etcd_change, pool_settings
+from hsm_pool.cli.pool.up import etcd_change
 from hsm_pool.cli.pool.up.up_options import PoolOptions
 from hsm_pool.data_directory import node_settings
 from hsm_pool.node.etcd import member_data, store_member, version_record
@@ -18,6 +18,7 @@ from hsm_pool.node.provisioning.layout import NewPool, provision
 from hsm_pool.partition.store.etcd_client import EtcdClient
 from tests.support.etcd_releases import etcd
 from tests.support.running_pool import until
+from tests.support.up_options import save
 from tests.unit.node.etcd.members import SECONDS_MAX, SERVES, Members
 
 
@@ -153,7 +154,7 @@ def test_the_check_and_its_remedy_reach_nested_pools(tmp_path, name):
     snapshot.write_text('{"Path":"/0/version","Value":"3.6.0"}')
 
     def choose(binary):
-        pool_settings.store_options(pool, PoolOptions(etcd_binary=binary), ["etcd_binary"])
+        save(pool, pool=PoolOptions(etcd_binary=binary), explicit=["etcd_binary"])
 
     def stored():
         return {node_settings.agent(directory, 1).store_member.binary for directory in (pool, pool / name)}

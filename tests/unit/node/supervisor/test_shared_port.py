@@ -24,7 +24,7 @@ def directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
         start._await_ports()
         sys.exit(0)
 
-    monkeypatch.setattr(pool_start, "_PORT_SECONDS", 0.0)
+    monkeypatch.setattr(pool_start, "PORT_SECONDS", 0.0)
     monkeypatch.setattr(pool_start.PoolStart, "begin", begin)
     provision(tmp_path / "pool", NewPool(attended=False, recoverable_days=7, etcd_binary="/etcd"))
     return tmp_path / "pool"

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 from click.testing import CliRunner
 
-from hsm_pool.cli.pool.up import pool_settings, up_command
+from hsm_pool.cli.pool.up import up_command
 from hsm_pool.common.health.member_health import MemberHealth
 from hsm_pool.common.network import metrics_address
 from hsm_pool.common.settings import FirmwareSettings
@@ -19,6 +19,7 @@ from hsm_pool.node.provisioning.layout import NewPool, provision
 from hsm_pool.node.provisioning.pki import POOL_VALIDITY, SHORT_VALIDITY
 from hsm_pool.partition.observability.check_metrics import CheckCollector
 from hsm_pool.partition.runtime import last_backup
+from tests.support.up_options import save
 
 
 @pytest.fixture
@@ -71,7 +72,7 @@ def test_loopback_is_always_served_and_other_addresses_only_on_request(settings,
         (None, ["127.0.0.1", "127.0.0.2"]),
         ("127.0.0.1", ["127.0.0.1"]),
     ):
-        pool_settings.store_metrics_address(tmp_path / "pool", address)
+        save(tmp_path / "pool", metrics_address=address)
         assert hosts() == expected
     for content in (b"", b"\xff", b"0" * 1000):
         metrics_address.partition_file(settings).write_bytes(content)

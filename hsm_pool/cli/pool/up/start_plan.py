@@ -1,0 +1,139 @@
+"""Validates all options of ``mhsm up`` together, and lists the writes that save them.
+
+The checks exit on an error, and write nothing. Only :func:`applied` changes the data directory.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from hsm_pool.cli.common import effects
+from hsm_pool.cli.common.exit_codes import INTERRUPTED, Failure, fail
+from hsm_pool.cli.common.terminal import warn
+from hsm_pool.cli.pool import cloud_options
+from hsm_pool.cli.pool.up import chosen_ports, pool_settings, prerequisites
+from hsm_pool.cli.pool.up.damaged_files import Losses
+from hsm_pool.cli.pool.up.pool_settings import Write
+from hsm_pool.cli.pool.up.settings_snapshot import SettingsSnapshot
+from hsm_pool.cli.pool.up.up_options import PaymentOptions, PoolOptions
+from hsm_pool.data_directory import cloud_settings, pool_files
+from hsm_pool.errors import InvalidField
+from hsm_pool.node.files import table
+from hsm_pool.node.process_control.process_facts import supervisor_process_id
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """The options that are saved, or that not every pool accepts."""
+
+    pool: PoolOptions = field(default_factory=PoolOptions)
+    explicit: Collection[str] = ()
+    """The fields of ``pool`` that the user set."""
+    cloud: Mapping[str, Any] = field(default_factory=dict)
+    payment: PaymentOptions = field(default_factory=PaymentOptions)
+    metrics_address: str | None = None
+    credentials: Mapping[str, str] = field(default_factory=dict, repr=False)
+    activate: bool = False
+
+    @property
+    def ports(self) -> dict[str, int]:
+        """The chosen ports by option. 0 turns a port off."""
+        ports = {
+            "--rest-port": self.pool.rest_port,
+            "--proxy-port": self.cloud.get("proxy_port"),
+            "--grpc-port": self.cloud.get("grpc_port"),
+            "--payment-port": self.payment.payment_port,
+            "--payment-plain-port": self.payment.payment_plain_port,
+        }
+        return {option: port for option, port in ports.items() if port is not None}
+
+
+def check_new_pool(directory: Path, request: Request) -> None:
+    """Exit if :func:`plan` would reject the request once the pool is created."""
+    pool_settings.wanted_cloud(cloud_settings.CloudSettings(), request.cloud)
+    pool_settings.payment_changes(request.payment, is_enabled=bool(request.payment.payment))
+    if request.credentials and request.pool.tokens != "development":
+        fail(pool_settings.NO_CREDENTIALS)
+    if request.pool.rest_port and request.pool.tokens == "none":
+        fail(pool_settings.NO_REST_PORT, "mhsm up --help")
+    chosen_ports.check_new_pool(directory, request.ports)
+
+
+def plan(directory: Path, request: Request, losses: Losses, *, created: bool = False) -> list[Write]:
+    """Return the writes that save the request. The checks see the pool as it will be after ``losses``.
+
+    ``created`` means that this command has created the pool from ``request.pool``.
+    """
+    if losses.includes(directory / cloud_settings.FILE):
+        from hsm_pool.node.cloud.losses import default_cloud_settings  # slow to import
+
+        cloud = default_cloud_settings(directory)
+    else:
+        cloud_options.refuse_hosted(directory)
+        cloud = cloud_settings.load(directory)
+    writes = []
+    if not created:
+        nested = [pool for pool in table.nested_pools(directory) if not losses.includes(pool)]
+        writes += pool_settings.plan_options(directory, request.pool, request.explicit, nested)
+    used_ports = chosen_ports.check(directory, request.ports, cloud)
+    writes += pool_settings.plan_cloud_options(directory, request.cloud, cloud)
+    writes += pool_settings.plan_payment_options(directory, request.payment, used_ports)
+    writes += pool_settings.plan_metrics_address(directory, request.metrics_address)
+    writes += pool_settings.plan_credentials(directory, request.credentials, losses)
+    if request.activate and pool_files.pool_settings(directory)["format"] == pool_files.MACHINE_FORMAT:
+        fail("--activate is for a pool on one machine", "mhsm help machines")
+    if not losses.includes(directory / pool_files.ADMISSION_POLICY):
+        _check_admission_policy(directory)
+    if supervisor_process_id(directory) is None:
+        prerequisites.check_stored_pool(
+            directory,
+            replaces_etcd="etcd_binary" in request.explicit,
+            adds_firmware=request.pool.firmware_repository is not None,
+        )
+    return writes
+
+
+@contextmanager
+def applied(directory: Path, losses: Losses, writes: Sequence[Write]) -> Iterator[None]:
+    """Accept the losses and save the options, for a block that starts the pool.
+
+    If the block fails and the pool is not running, the previous settings are restored. An interruption keeps
+    the new ones, because it says nothing about the options. A loss cannot be undone.
+    """
+    losses.accept(directory)
+    if not writes:
+        yield
+        return
+    snapshot = SettingsSnapshot(directory)
+    is_restored = False
+    try:
+        for write in writes:
+            write()
+        yield
+    except Exception as error:
+        is_interrupted = isinstance(error, Failure) and error.exit_code == INTERRUPTED
+        if not is_interrupted and supervisor_process_id(directory) is None:
+            snapshot.restore()
+            is_restored = True
+            warn("the start failed, so the previous settings were restored; repeat the options that you need")
+        raise
+    finally:
+        if not is_restored:
+            effects.record_change()
+
+
+def _check_admission_policy(directory: Path) -> None:
+    """Exit if the admission policy file is invalid, because the partitions would fail to start."""
+    file = directory / pool_files.ADMISSION_POLICY
+    if not file.exists():
+        return
+    from hsm_pool.partition.attestation import admission_policy  # slow to import
+
+    try:
+        admission_policy.own_policy(file)
+    except InvalidField as error:
+        fail(error.message, f"correct {file}, or remove it for the default")
