@@ -20,7 +20,7 @@ from hsm_pool.client.connection import Connection, load_running
 from hsm_pool.client.errors import PoolClosed, for_read, from_rpc
 from hsm_pool.client.fields import PoolOptions
 from hsm_pool.client.methods import Methods
-from hsm_pool.client.transport import channels, outages, streamed_calls
+from hsm_pool.client.transport import channels, green_threads, outages, streamed_calls
 from hsm_pool.client.transport.call_stream import CallStream
 from hsm_pool.client.transport.hedged_call import HEALTH_SECONDS, Balancer, HealthCheck, HedgedCall, Send
 from hsm_pool.client.transport.token_cache import (
@@ -37,6 +37,8 @@ __all__ = ["Pool"]
 
 T = TypeVar("T")
 
+_BLOCKING_HEALTH_SECONDS = 0.05
+"""The timeout of a health check that blocks the whole process."""
 _reopening = threading.Lock()
 _inherited: list[object] = []
 """The channels that this process inherited in a fork. Freeing them could disturb the parent's connections."""
@@ -63,7 +65,7 @@ class Pool(Methods):
         timeout_seconds: The timeout of each call, including queuing and retries. None selects a default
             per call type.
         streaming: Whether the client may send frequent, small cryptographic calls over a shared gRPC stream,
-            instead of making one RPC for each.
+            instead of making one RPC for each. It never does so under gevent or eventlet.
     """
 
     def __init__(
@@ -173,8 +175,16 @@ class Pool(Methods):
         Args:
             requests: The batches to send.
             partition: The partition to use. The default is the one that this client is restricted to, or 0.
+
+        Raises:
+            RuntimeError: The program uses eventlet, or gevent without gRPC's ``init_gevent()``.
         """
         self._check_process()
+        if green_threads.rpcs_block_process():
+            raise RuntimeError(
+                "a gRPC stream would block all greenlets; use the batch methods, or with gevent, "
+                "call grpc.experimental.gevent.init_gevent() before creating the Pool"
+            )
         self._wait_for_token(self._timeout_seconds or CALL_SECONDS["crypto"])
         index = partition if partition is not None else self._pinned or 0
         stream = self._start(
@@ -203,7 +213,14 @@ class Pool(Methods):
         now = real_clock.monotonic()
         deadline = now + total
         events = _Events()
-        hedged_call = HedgedCall(self._balancer, call, deadline, events.put, streamed=self._is_streamed(call))
+        hedged_call = HedgedCall(
+            self._balancer,
+            call,
+            deadline,
+            events.put,
+            streamed=self._is_streamed(call),
+            sequential=green_threads.rpcs_block_process(),
+        )
         try:
             hedged_call.start(now)
             if hedged_call.is_queued:
@@ -280,7 +297,7 @@ class Pool(Methods):
         return deadline - real_clock.monotonic()
 
     def _is_streamed(self, call: Call[Any]) -> bool:
-        return self._streaming and streamed_calls.is_streamable(call)
+        return self._streaming and streamed_calls.is_streamable(call) and not green_threads.are_active()
 
     def _attempt(self, call: Call[T], index: int, seconds: float, *, streamed: bool) -> T:
         if self._closed or not streamed:
@@ -361,23 +378,23 @@ class Pool(Methods):
     def _check_health(self, index: int) -> None:
         from grpc_health.v1 import health_pb2, health_pb2_grpc
 
-        def end(check: Any) -> None:
-            serving = health_pb2.HealthCheckResponse.SERVING
-            if check.code() is grpc.StatusCode.OK and check.result().status == serving:
-                self._balancer.record_healthy(index)
-
-        request = health_pb2.HealthCheckRequest()
-        try:
-            stub = self._stub(health_pb2_grpc.HealthStub, index)
-            check = self._start(
-                stub.Check.future,
-                request,
-                timeout=real_clock.RpcTimeout(HEALTH_SECONDS),
-                metadata=self._metadata(),
+        def send(method: Callable[..., Any], seconds: float) -> Any:
+            request = health_pb2.HealthCheckRequest()
+            return self._start(
+                method, request, timeout=real_clock.RpcTimeout(seconds), metadata=self._metadata()
             )
-        except PoolClosed:
-            return  # the call itself will raise PoolClosed
-        check.add_done_callback(end)
+
+        def record(receive: Callable[[], Any]) -> None:
+            with suppress(grpc.RpcError, grpc.FutureCancelledError):
+                if receive().status == health_pb2.HealthCheckResponse.SERVING:
+                    self._balancer.record_healthy(index)
+
+        with suppress(PoolClosed):  # the call itself will raise it
+            check = self._stub(health_pb2_grpc.HealthStub, index).Check
+            if green_threads.rpcs_block_process():
+                record(lambda: send(check, _BLOCKING_HEALTH_SECONDS))
+            else:
+                send(check.future, HEALTH_SECONDS).add_done_callback(lambda done: record(done.result))
 
 
 class _Events:

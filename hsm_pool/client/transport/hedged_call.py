@@ -7,6 +7,9 @@ unreachable, so the call tries another partition. A read-only call is cancelled 
 partition. A mutation is sent to a second partition *in parallel*, with the same request_id. An attempt that
 has not returned yet may still take effect. A mutation is therefore reported as definitely failed only when
 none of its attempts is still in progress.
+
+A *sequential* client cannot run RPCs in the background (:mod:`.green_threads`). It cancels a mutation's slow
+attempt like a read's, but later, because that leaves the attempt's outcome unknown.
 """
 
 from __future__ import annotations
@@ -31,6 +34,7 @@ from hsm_pool.client.transport.retry import (
 from hsm_pool.errors import MHSMError, Overloaded
 
 HEALTH_SECONDS = 0.3
+_SEQUENTIAL_MUTATION_DELAY_SECONDS_MIN = 1.0
 _CONCURRENT_ATTEMPTS_MAX = 2
 _ATTEMPT_SECONDS_MIN = 0.05
 """Minimum timeout of an attempt, however close the call's deadline is."""
@@ -90,12 +94,14 @@ class HedgedCall:
         wake: Callable[[], object],
         *,
         streamed: bool = False,
+        sequential: bool = False,
     ) -> None:
         self._balancer = balancer
         self._method = call.method
         self._attempt_seconds = ATTEMPT_SECONDS[call.kind]
-        self._is_read_only = call.kind in {"read", "crypto"}
-        self.allows_parallel = call.kind == "mutation" and bool(getattr(call.request, "request_id", ""))
+        is_idempotent_mutation = call.kind == "mutation" and bool(getattr(call.request, "request_id", ""))
+        self._is_cancellable = call.kind in {"read", "crypto"} or is_idempotent_mutation
+        self.allows_parallel = is_idempotent_mutation and not sequential
         self.streamed = streamed
         self._deadline = deadline
         self._queue = balancer.queues.select(call, streamed=streamed)
@@ -167,7 +173,9 @@ class HedgedCall:
                 self._not_before = now + delay
             else:
                 delay *= 2**self._shortened
-                self._short = self._is_read_only and delay < seconds and self._may_cancel_after(delay)
+                if self._attempts.mutation:
+                    delay = max(delay, _SEQUENTIAL_MUTATION_DELAY_SECONDS_MIN)
+                self._short = self._is_cancellable and delay < seconds and self._may_cancel_after(delay)
                 seconds = delay if self._short else seconds
             return Send(index, seconds)
 
@@ -261,7 +269,7 @@ class HedgedCall:
         )
 
     def _may_cancel_after(self, delay: float) -> bool:
-        """Return whether a read's attempt may end early, in favour of another partition.
+        """Return whether an attempt may end early, in favour of another partition.
 
         A slow key is slow at every partition. Its round fails unless a working one gets the whole timeout.
         """
