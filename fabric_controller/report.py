@@ -206,11 +206,16 @@ def _fault_hints(snapshot: PoolSnapshot, view: PartitionView) -> list[str]:
 
 def _all_fault_hints(snapshot: PoolSnapshot, work: Work) -> list[str]:
     """If any firmware is faulty, return its remedies and those for the other partitions."""
-    lines = [line for view in snapshot.partitions for line in _fault_hints(snapshot, view)]
-    if lines:
-        lines += recovery_hints(snapshot, work, None)
-    unique = dict.fromkeys(reversed(lines))  # a shared remedy follows the last partition that needs it
-    return [line for line in reversed(unique) if line != work.halted]
+    hints = [_fault_hints(snapshot, view) for view in snapshot.partitions]
+    if not any(hints):
+        return []
+    hints += [
+        list(_recovery_hints_of(snapshot, work, view)) for view in snapshot.partitions if not view.serving
+    ]
+    # The first line names the partition's problem. The others are a procedure, which must stay whole.
+    parts = [tuple(part) for lines in hints for part in (lines[:1], lines[1:])]
+    unique = dict.fromkeys(reversed(parts))  # a shared remedy follows the last partition that needs it
+    return [line for part in reversed(unique) for line in part if line != work.halted]
 
 
 def recovery_hints(snapshot: PoolSnapshot, work: Work, besides: int | None) -> Iterator[str]:
@@ -218,29 +223,33 @@ def recovery_hints(snapshot: PoolSnapshot, work: Work, besides: int | None) -> I
     for view in snapshot.partitions:
         if view.index == besides or view.serving:
             continue
-        log = f"nodes/{view.index}/logs/partition.log"
-        others_suffice = not capacity_blocker(snapshot, view.index)
-        if half_replaced(view, work):
-            yield f"the replacement of partition {view.index} is incomplete"
-            yield f"mhsm-fabric replace {view.index}"
-        elif view.state_name == State.DRAINED:
-            yield f"mhsm-fabric resume {view.index}"
-        elif hints := _fault_hints(snapshot, view):
-            yield from hints
-        elif view.state_name == State.QUARANTINED:
-            yield f"{log} says why partition {view.index} is quarantined"
-            if others_suffice:  # the controller cannot see whether this disk has writes that the others lack
-                yield "the pool's status says whether a replacement is safe"
-                yield "mhsm status"
-        elif view.state_name == State.LOCKED and others_suffice:
-            yield f"partition {view.index} cannot get the pool's keys from the others; see {log}"
-            yield "the pool's status says whether a replacement helps"
+        yield from _recovery_hints_of(snapshot, work, view)
+
+
+def _recovery_hints_of(snapshot: PoolSnapshot, work: Work, view: PartitionView) -> Iterator[str]:
+    log = f"nodes/{view.index}/logs/partition.log"
+    others_suffice = not capacity_blocker(snapshot, view.index)
+    if half_replaced(view, work):
+        yield f"the replacement of partition {view.index} is incomplete"
+        yield f"mhsm-fabric replace {view.index}"
+    elif view.state_name == State.DRAINED:
+        yield f"mhsm-fabric resume {view.index}"
+    elif hints := _fault_hints(snapshot, view):
+        yield from hints
+    elif view.state_name == State.QUARANTINED:
+        yield f"{log} says why partition {view.index} is quarantined"
+        if others_suffice:  # the controller cannot see whether this disk has writes that the others lack
+            yield "the pool's status says whether a replacement is safe"
             yield "mhsm status"
-        elif not view.responding:
-            logs = f"{log} and node-agent-{view.index}.log beside it"
-            yield f"partition {view.index} does not respond: check the network, and see {logs}"
-            if others_suffice:  # otherwise its disk may have the only copy of the newest writes
-                yield "if its disk was lost, replace it"
+    elif view.state_name == State.LOCKED and others_suffice:
+        yield f"partition {view.index} cannot get the pool's keys from the others; see {log}"
+        yield "the pool's status says whether a replacement helps"
+        yield "mhsm status"
+    elif not view.responding:
+        logs = f"{log} and node-agent-{view.index}.log beside it"
+        yield f"partition {view.index} does not respond: check the network, and see {logs}"
+        if others_suffice:  # otherwise its disk may have the only copy of the newest writes
+            yield "if its disk was lost, replace it"
 
 
 def halt_hints(snapshot: PoolSnapshot, work: Work) -> list[str]:

@@ -1,8 +1,9 @@
 """Turns observations into ranked findings. Does no I/O.
 
-Each check reports its findings without regard to the others. Two rules then apply to all of them:
+Each check reports its findings without regard to the others. Three rules then apply to all of them:
 
 - No step discards data while a paused process, a silent machine or a closed port may hide newer data.
+- A step that would lock the pool, or cancel work in progress, needs a person.
 - If clients or the redundancy are affected, and no check knows a remedy, the step is to wait.
 """
 
@@ -13,6 +14,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from hsm_pool.common.network.probes import ConnectionFault
+from hsm_pool.status import decisions
 from hsm_pool.status.checks import content, disks, nodes, partitions, regions
 from hsm_pool.status.findings import Code, Effect, Finding, Manual, Step, steps_of, words
 from hsm_pool.status.observations import Observations
@@ -50,7 +52,7 @@ def diagnose(observed: Observations) -> list[Finding]:
     findings = list(regions.check(observed.regions, observed.node_effect))
     if "STOPPED" not in observed.states:
         findings += [finding for check in _CHECKS for finding in check(observed)]
-    findings.sort(key=_rank)
+    findings = sorted((decisions.mark(observed, finding) for finding in findings), key=_rank)
     if any(finding.code in _MAY_HIDE_DATA for finding in findings):
         findings = [_without_loss(finding) for finding in findings]
     pressing = [finding for finding in findings if finding.effect is not Effect.NONE]

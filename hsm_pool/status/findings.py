@@ -70,7 +70,7 @@ _EFFECTS: Final = {
 
 
 class Manual(StrEnum):
-    """What a person must do, because no command can."""
+    """What a person must do or decide."""
 
     WAIT = "WAIT"
     OFFICERS = "OFFICERS"
@@ -110,8 +110,8 @@ def words(command: str) -> tuple[str, ...]:
 
 
 def steps_of(findings: Iterable[Finding]) -> list[Step]:
-    """Return all steps in order. Several findings can have the same remedy, which is listed once."""
-    return list(dict.fromkeys(step for finding in findings for step in finding.steps))
+    """Return all steps in order. A procedure is omitted only if all of it repeats an earlier one."""
+    return [step for steps in dict.fromkeys(finding.steps for finding in findings) for step in steps]
 
 
 def effects_of(findings: Iterable[Finding]) -> list[str]:

@@ -13,7 +13,7 @@ from hsm_pool.client import region_pair
 from hsm_pool.client.connection import Connection
 from hsm_pool.client.pool import Pool
 from hsm_pool.node.files import damage
-from hsm_pool.node.process_control import process_facts
+from hsm_pool.node.process_control import partition_states, process_facts
 from hsm_pool.status import ceremonies, diagnosis, firmware, process_failures, redundancy, restores
 from hsm_pool.status.findings import Finding
 from hsm_pool.status.observations import Files, Observations, PausedProcess
@@ -51,7 +51,10 @@ def inspect(pool: Pool, connection: Connection, files: Files | None = None) -> R
         if any(row.responds for row in rows)
         else process_facts.startup_message(connection),
         ceremonies=in_progress,
+        sees_ceremonies=not connection.is_machine_directory,
         restore=restore,
+        maintained_nodes=partition_states.in_maintenance(Path(connection.data_directory, "fabric")),
+        attended=connection.attended,
         regions=_read_regions(connection),
         files=files or read_files(connection),
     )

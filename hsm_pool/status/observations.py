@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import date
 from pathlib import Path
@@ -57,7 +57,12 @@ class Observations:
     """Whether it runs on this machine, and is not paused."""
     startup_message: str = ""
     ceremonies: Mapping[int, Ceremony] = field(default_factory=dict)
+    sees_ceremonies: bool = True
+    """False in a machine's directory, whose client may only query the status."""
     restore: Restore | None = None
+    maintained_nodes: Collection[int] = ()
+    """The nodes of the controller's running restart, patch or replacement, if it is on this machine."""
+    attended: bool = False
     regions: region_pair.Status = field(default_factory=region_pair.Status)
     files: Files = field(default_factory=Files)
 

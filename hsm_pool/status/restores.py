@@ -48,7 +48,10 @@ def steps(state: backup_pb2.Restore, location: str = "BACKUP") -> tuple[Step, ..
     if state.phase != backup_pb2.RESTORE_PHASE_STAGING:
         return (Step(words("mhsm backup status"), manual=Manual.WAIT),)
     # Nothing is replaced before the commit, so a cancellation keeps the pool's keys.
+    # Only a person knows whether a client is still uploading the parts.
+    cancel = words("mhsm backup cancel")
+    resume = ("mhsm", "backup", "restore", "--from", location)
     return (
-        Step(words("mhsm backup cancel"), "to keep the pool's keys:"),
-        Step(("mhsm", "backup", "restore", "--from", location), "to replace them:", discards_data=True),
+        Step(cancel, "if the restore was interrupted, to keep the pool's keys:", manual=Manual.REVIEW),
+        Step(resume, "to replace them:", manual=Manual.REVIEW, discards_data=True),
     )

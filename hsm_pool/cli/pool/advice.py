@@ -35,15 +35,12 @@ def next_steps(connection: Connection, report: Report) -> str:
     return "\n".join(line.text for line in _lines(connection, report))
 
 
-def _lines(connection: Connection, report: Report) -> list[_Line]:
-    """A command that several findings share is listed once, together with the line that names its machine."""
-    groups: list[tuple[_Line, ...]] = []
+def _lines(connection: Connection, report: Report) -> Iterator[_Line]:
     for step in steps_of(report.findings):
         if step.text:
-            groups.append((_Line(step.text),))
+            yield _Line(step.text)
         if step.command:
-            groups.append(tuple(_command_lines(connection, step)))
-    return [line for group in dict.fromkeys(groups) for line in group]
+            yield from _command_lines(connection, step)
 
 
 def _command_lines(connection: Connection, step: Step) -> Iterator[_Line]:

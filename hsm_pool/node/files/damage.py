@@ -102,15 +102,13 @@ def remedies(found: Sequence[Damage], accepted: Iterable[Path] = ()) -> str:
     """Name all losses in one command, with those already ``accepted``: a start that lacks one is rejected."""
     lines = [each.advice if each.can_be_given_up else each.remedy for each in found]
     if lost := [each for each in found if each.can_be_given_up]:
-        lines.append(describe_losses(lost))
+        lines.append(f"without a copy, this command {describe_losses(lost)}:")
         lines.append(shlex.join(accept_command([*accepted, *(each.path for each in lost)])))
     return "\n".join(dict.fromkeys(lines))
 
 
 def describe_losses(lost: Iterable[Damage]) -> str:
-    """Return the line that introduces :func:`accept_command`."""
-    effects = "; it also ".join(dict.fromkeys(each.kind.loss for each in lost))
-    return f"without a copy, this command {effects}:"
+    return "; it also ".join(dict.fromkeys(each.kind.loss for each in lost))
 
 
 def accept_command(paths: Iterable[Path]) -> tuple[str, ...]:

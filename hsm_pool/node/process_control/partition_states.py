@@ -25,3 +25,14 @@ def last_observed(controller_directory: Path, since: float = 0.0) -> list[str]:
     except (OSError, ValueError, LookupError, TypeError, RecursionError):
         return []
     return states if all(map(str.isprintable, states)) else []
+
+
+def in_maintenance(controller_directory: Path) -> set[int]:
+    """Return the partitions of a running restart, patch or replacement, unless the operator drained them."""
+    try:
+        work = json.loads(read_own_file(controller_directory / "status.json", _STATUS_BYTES_MAX))["work"]
+        if work["state"] != "running":
+            return set()
+        return set(work["partitions"]) - set(work["drained_by_operator"])
+    except (OSError, ValueError, LookupError, TypeError, RecursionError):
+        return set()

@@ -111,11 +111,14 @@ def _file_steps(observed: Observations, file: damage.Damage) -> tuple[Step, ...]
     restore = Step(text=file.advice, machine=machine, manual=Manual.FILES)
     if not file.can_be_given_up:
         return (restore,)
-    text = f"without a copy, stop the pool; the second command {file.kind.loss}:"
+    # mhsm up accepts either all losses or none.
+    lost = [each for each in observed.files.damaged if each.can_be_given_up]
+    accept = damage.accept_command(each.path for each in lost)
+    text = f"without a copy, stop the pool; the second command {damage.describe_losses(lost)}:"
     return (
         restore,
         Step(words("mhsm down"), text, machine, discards_data=True),
-        Step(("mhsm", "up", "--accept-loss", str(file.path)), machine=machine, discards_data=True),
+        Step(accept, machine=machine, discards_data=True),
     )
 
 

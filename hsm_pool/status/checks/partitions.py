@@ -59,8 +59,16 @@ def _resume(observed: Observations, row: PartitionStatus) -> tuple[Step, ...]:
     # A drain precedes a replacement. But without a serving partition, this one may have the only keys.
     if row.half_replaced or (repairs.may_be_damaged(observed, row) and "SERVING" in observed.states):
         return ()
-    text = "unless a restart or patch is in progress:" if len(observed.serving) > 1 else ""
-    return (repairs.fabric(observed, f"resume {row.index}", text),)
+    resume = repairs.fabric(observed, f"resume {row.index}")
+    if len(observed.serving) < 2:  # no maintenance can progress
+        return (resume,)
+    if row.index in observed.maintained_nodes:
+        watch = repairs.fabric(observed, "status --watch", "the controller's maintenance is in progress:")
+        return (replace(watch, manual=Manual.WAIT),)
+    if observed.rows[0].is_here or observed.is_one_machine:
+        return (resume,)
+    text = "unless a restart or patch is in progress:"
+    return repairs.status_on(0), replace(resume, text=text, manual=Manual.REVIEW)
 
 
 def _unlock(observed: Observations, row: PartitionStatus) -> tuple[Step, ...]:

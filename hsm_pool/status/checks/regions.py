@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from hsm_pool.client.region_files import FIRMWARE_FLOOR
 from hsm_pool.client.region_pair import Status
-from hsm_pool.status.findings import Code, Effect, Finding, Step, words
+from hsm_pool.status.findings import Code, Effect, Finding, Manual, Step, words
 
 
 def check(current: Status, effect: Effect = Effect.LESS_REDUNDANCY) -> Iterator[Finding]:
@@ -22,5 +22,8 @@ def check(current: Status, effect: Effect = Effect.LESS_REDUNDANCY) -> Iterator[
             )
         if FIRMWARE_FLOOR in other.pending:
             message = f"region {region.name} runs firmware below the other region's floor"
-            step = Step(("mhsm-fabric", "patch", "VERSION", "--data-dir", region.data_directory))
+            step = Step(
+                ("mhsm-fabric", "patch", "VERSION", "--data-dir", region.data_directory),
+                manual=Manual.FIRMWARE,
+            )
             yield Finding(Code.REGION_DEGRADED, message, effect, None, (step,))

@@ -8,6 +8,7 @@ import shutil
 import time
 from enum import Enum
 
+from fabric_controller.controller import read_status_file
 from hsm_pool.cli.common.exit_codes import LOCKED, UNREACHABLE
 from hsm_pool.node.process_control.process_facts import supervisor_process_id
 from tests.support.loopback_machines import ALL
@@ -17,6 +18,8 @@ from tests.upgrade.stored_pool import ACTIVATION
 _PATIENCE_SECONDS = 60
 _POLL_SECONDS = 0.5
 _ACTIONS_MAX = 12
+_WORK = {"CEREMONY_IN_PROGRESS", "RESTORE_IN_PROGRESS"}
+_DOWN = ["mhsm", "down"]
 
 
 class Ending(Enum):
@@ -40,6 +43,10 @@ def read_findings(site, machine=None):
     return {"findings": [{"code": "STOPPED", "effect": "ALL_CALLS_FAIL", "steps": [step]}]}
 
 
+def _codes(status):
+    return {finding["code"] for finding in status["findings"]}
+
+
 class Operator:
     """``tasks`` has a function for each code whose step needs a person, or that does not affect clients.
 
@@ -58,7 +65,10 @@ class Operator:
 
     def follow(self):
         while len(self.actions) < _ACTIONS_MAX:
+            before = self._status
             advice = self._await_advice()
+            if self.actions and not self.actions[-1]["manual"]:
+                self._check_no_harm(before, advice)
             if advice is None:
                 return Ending.HEALTHY
             code, steps = advice
@@ -67,6 +77,17 @@ class Operator:
             if ending := self._act(code, steps):
                 return ending
         raise WrongAdvice(f"the steps do not end: {self.actions}")
+
+    def _check_no_harm(self, before, advice):
+        """Compare the status with the one before the last step, which was automatic."""
+        if advice and advice[0] == "LOCKED" and any(row["fresh"] for row in before.get("partitions", ())):
+            raise WrongAdvice(f"an automatic step has locked a serving pool: {self.actions[-1]}")
+        if ended := (_codes(before) & _WORK) - _codes(self._status):
+            raise WrongAdvice(f"an automatic step has ended {ended}: {self.actions[-1]}")
+
+    def _is_rolling_out(self):
+        work = read_status_file(self._site.directory(0) / "fabric").get("work", {})
+        return work.get("state") == "running" and work["goal"] in {"patch", "restart"}
 
     def _await_advice(self):
         """Wait for a new step, or for a healthy pool, that two consecutive statuses agree on."""
@@ -90,7 +111,12 @@ class Operator:
     def _can_follow(self, code, steps):
         """A step for a person that the state does not need may still be shown while a process restarts."""
         is_routine = code in {"LOCKED", "NOT_ACTIVATED", "POOL_LOST"} and steps[0]["manual"] == "OFFICERS"
-        return not steps[0]["manual"] or is_routine or bool(self._tasks.get(code))
+        return (
+            not steps[0]["manual"]
+            or is_routine
+            or steps[0]["command"] == _DOWN
+            or bool(self._tasks.get(code))
+        )
 
     def _first_advice(self):
         seen = {}
@@ -110,6 +136,8 @@ class Operator:
             step = finding["steps"][0]
             if step["manual"] == "WAIT" or (finding["effect"] == "NONE" and code not in self._tasks):
                 continue
+            if step["manual"] and step["command"] == _DOWN and _codes(seen[None]) & _WORK:
+                continue  # the person decides to finish that work first
             if step["command"] != ["mhsm", "status"]:
                 return code, finding["steps"]
             other = step["machine"]
@@ -122,7 +150,11 @@ class Operator:
 
     def _check(self, finding):
         """Steps after the first one are alternatives, such as for an owner who has no copy of a file."""
-        if finding["steps"][0]["discards_data"] and not self._may_discard:
+        first = finding["steps"][0]
+        interferes = first["command"][:2] in (_DOWN, ["mhsm-fabric", "resume"])
+        if interferes and not first["manual"] and self._is_rolling_out():
+            raise WrongAdvice(f"an automatic step interferes with a restart or patch: {finding}")
+        if first["discards_data"] and not self._may_discard:
             raise WrongAdvice(f"a way without loss exists, but the advice discards data: {finding}")
         machines = {None, *ALL} if self._site.has_machines else {None}
         if any(step["machine"] not in machines for step in finding["steps"]):
@@ -131,6 +163,8 @@ class Operator:
     def _is_healthy(self):
         status = self._status
         if any(each["effect"] != "NONE" or each["code"] in self._tasks for each in status["findings"]):
+            return False
+        if self._is_rolling_out():
             return False
         # The tolerance of a pool with an external store is unknown.
         has_members = len(status["store_members"]) == len(ALL)
@@ -142,6 +176,10 @@ class Operator:
         command = step["command"]
         if command == ["mhsm", "help", "recovery"]:
             return Ending.EARLIER_BACKUP
+        if command == _DOWN:  # if it needs a decision, the person agrees
+            self._run(step)
+            self._run(steps[1])  # the next status could only say that the pool is stopped
+            return None
         if step["manual"] and self._tasks.get(code):
             return self._tasks[code](steps)
         if step["manual"]:
@@ -149,8 +187,6 @@ class Operator:
         if command[:3] == ["mhsm", "backup", "create"]:
             return self._back_up(code, steps)
         self._run(step)
-        if command == ["mhsm", "down"]:  # the next status could only say that the pool is stopped
-            self._run(steps[1])
         return None
 
     def _convene_officers(self, command):

@@ -435,6 +435,26 @@ def begin_restore(site, _):
     with site.pool.client("administrator") as client:
         client.call(backup_calls.start_restore((site.home / "earlier/manifest.json").read_bytes()))
 
+    def cancel(steps):
+        site.use(shlex.join(steps[0]["command"]))
+
+    return {"RESTORE_IN_PROGRESS": cancel}
+
+
+def lose_harmless_file(site, _):
+    (site.directory(0) / "pki/owner-root.crt").unlink()
+    return {"FILE_DAMAGED": None}
+
+
+def lose_file_during_ceremony(site, rng):
+    (site.home / "verify.json").unlink(missing_ok=True)
+    (site.operator / "rest-port").unlink()
+    return begin_verification(site, rng) | {"FILE_DAMAGED": None}
+
+
+def begin_rolling_restart(site, _):
+    until(lambda: site.fabric("mhsm-fabric restart --all --no-wait").returncode == 0, 60, "a restart")
+
 
 def write_unreadable_version(site, _):
     with faulty_writer("record"), site.client() as client:
@@ -567,6 +587,9 @@ _STATES = (
     State("external-store-nearly-full", partial(fill_external_store, 0.4), "STORE_FULL", **_EXTERNAL),
     State("older-audit-log", roll_back_audit_log, "AUDIT_NOT_COSIGNED", **_ONE, **_UNATTENDED),
     State("certificate-expires", let_certificate_expire, "CERTIFICATES_EXPIRING", **_ONE),
+    State("harmless-file-missing", lose_harmless_file, "FILE_DAMAGED", **_ONE),
+    State("file-missing-in-ceremony", lose_file_during_ceremony, "FILE_DAMAGED", **_ONE, **_UNATTENDED),
+    State("rolling-restart", begin_rolling_restart, "", **_ONE, **_UNATTENDED),
     State("region-link-cut", cut_region_link, "REGION_DEGRADED", pools=2, **_ONE, **_UNATTENDED),
     State("inactive", leave_inactive, "NOT_ACTIVATED", **_IN_PROCESS),
     State("ceremony", begin_verification, "CEREMONY_IN_PROGRESS", **_IN_PROCESS),

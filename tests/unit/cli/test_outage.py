@@ -148,7 +148,7 @@ def test_silent_partitions_are_no_reason_for_a_recovery(status, monkeypatch, cau
 
 
 def test_a_remedy_for_two_problems_is_printed_once(status):
-    assert status([UNREADABLE, STOPPED, STOPPED]).output.count("mhsm backup create") == 1
+    assert status([UNREADABLE, STOPPED, STOPPED]).output.count("mhsm help recovery") == 1
 
 
 def test_an_unreadable_data_directory_names_its_owner(tmp_path, monkeypatch):

@@ -233,9 +233,9 @@ def test_a_machine_that_sees_only_its_own_damage_first_refers_to_the_other():
     own = {"state": "UNREACHABLE", "node_agent_hardening": []}
     files = damaged("nodes/0/partition/incarnation")
     assert advice(observe(own, machines=3, files=files)) == ["mhsm-fabric replace 0"]
-    first, second, _ = steps_of(
-        diagnose(observe(own, machines=3, files=files, health=health("store_member")))
-    )
+    findings = diagnose(observe(own, machines=3, files=files, health=health("store_member")))
+    first, second, _ = steps_of(each for each in findings if each.code is Code.CANNOT_REPLACE)
+    assert steps_of(findings)[0] == first
     assert (first.command, first.machine) == (("mhsm", "status"), 1)
     assert second.command[:3] == ("mhsm", "backup", "create")
 

@@ -1,0 +1,94 @@
+"""No automatic step locks a pool or cancels its work, and printed procedures are complete."""
+
+from __future__ import annotations
+
+import itertools
+import json
+import shlex
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from hsm_pool.cli.pool import advice
+from hsm_pool.node.files import table
+from hsm_pool.node.process_control.partition_states import in_maintenance
+from hsm_pool.status.diagnosis import diagnose
+from hsm_pool.status.findings import Code, Manual, steps_of
+from hsm_pool.status.observations import Files
+from mhsm.backup.v1.backup_pb2 import Restore
+from mhsm.security_domain.v1.security_domain_pb2 import Ceremony
+from tests.unit.status.test_diagnosis import CASES, damaged, observe
+
+REISSUED = damaged("pki/owner-root.crt")
+STATES = [observed for observed, _ in CASES.values()] + [observe(files=REISSUED), observe("drained")]
+HERE = {"node_agent_hardening": []}
+
+
+def automatic(observed):
+    return {shlex.join(step.command) for step in steps_of(diagnose(observed)) if not step.manual}
+
+
+@pytest.mark.parametrize(
+    ("condition", "harmful"),
+    [
+        ({"attended": True}, {"mhsm down"}),
+        ({"ceremonies": {0: Ceremony()}}, {"mhsm down", "mhsm-fabric drain 0", "mhsm-fabric replace 0"}),
+        ({"restore": Restore(phase="RESTORE_PHASE_STAGING")}, {"mhsm down"}),
+        ({"maintained_nodes": {0, 1, 2}}, {"mhsm down", "mhsm-fabric resume 0"}),
+    ],
+    ids=["attended", "ceremony", "restore", "patch"],
+)
+def test_a_step_needs_a_decision_only_if_it_does_harm(condition, harmful):
+    seen = set()
+    for observed in (each for each in STATES if each.serving):
+        before = automatic(observed)
+        seen |= before
+        assert "mhsm backup cancel" not in before
+        after = automatic(replace(observed, **condition))
+        assert not after & harmful
+        assert before - after <= {*harmful, "mhsm backup create --output DIRECTORY"}
+    assert seen >= harmful
+
+
+@pytest.mark.parametrize(
+    ("others", "sees_ceremonies", "manual"),
+    [("serving", True, None), ("serving", False, Manual.REVIEW), ("locked", False, Manual.OFFICERS)],
+)
+def test_the_restart_of_one_machine_depends_on_the_others(others, sees_ceremonies, manual):
+    observed = observe(HERE, others, others, machines=3, files=REISSUED, attended=True)
+    findings = diagnose(replace(observed, sees_ceremonies=sees_ceremonies))
+    (finding,) = [each for each in findings if each.code is Code.FILE_DAMAGED]
+    assert [step.manual for step in finding.steps] == [manual, None]
+
+
+def test_only_the_controllers_machine_knows_whether_to_resume():
+    assert automatic(observe("serving", "drained", machines=3)) == {"mhsm status"}
+    assert automatic(observe(HERE, "drained", machines=3)) == {"mhsm-fabric resume 1"}
+
+
+@pytest.mark.parametrize(("state", "nodes"), [("running", {0, 2}), ("halted", set())])
+def test_maintenance_excludes_a_partition_that_the_operator_drained(tmp_path, state, nodes):
+    assert in_maintenance(tmp_path) == set()
+    work = {"state": state, "partitions": [0, 1, 2], "drained_by_operator": [1]}
+    (tmp_path / "status.json").write_text(json.dumps({"work": work}))
+    assert in_maintenance(tmp_path) == nodes
+
+
+def test_one_command_accepts_all_losses():
+    files = [*damaged(table.RESOURCES).damaged, *damaged(table.CLIENT_SECRET).damaged]
+    last = steps_of(diagnose(observe(files=Files(damaged=files))))[-1]
+    assert last.command[3::2] == (table.RESOURCES, table.CLIENT_SECRET)
+
+
+def test_each_procedure_of_two_findings_is_printed_whole():
+    connection = SimpleNamespace(partitions=[SimpleNamespace(is_here=True)] * 3, is_machine_directory=False)
+
+    def printed(*findings):
+        return advice.next_steps(connection, SimpleNamespace(findings=findings))
+
+    findings = {each.steps: each for observed in STATES for each in diagnose(observed)}.values()
+    for first, second in itertools.permutations(findings, 2):
+        assert printed(first) in printed(first, second)
+        assert printed(second) in printed(first, second)
+        assert printed(first, first) == printed(first)
