@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 from pathlib import Path
 
 from hsm_pool.client.connection import Connection
@@ -17,7 +18,10 @@ _FAILURES_MIN = 5
 
 The first few exits may have a transient cause.
 """
-_LOG_BYTES_MAX = 64 * 1024
+_LOG_BYTES_MAX = 512 * 1024
+"""Enough for a fatal error of etcd, which is followed by the stacks of all goroutines."""
+_GO_CRASH = re.compile(r"(panic|fatal error|SIG[A-Z]{3,4}): ")
+_GO_FRAME = re.compile(r"\t\S{1,300}\.go:\d")
 _TEXT_LENGTH_MAX = 300
 _LOGS = 5
 _SERIOUS = frozenset({"error", "critical", "fatal", "panic"})
@@ -96,11 +100,27 @@ def last_error(log: Path, begin: int = 0) -> str:
             lines = file.read(_LOG_BYTES_MAX).decode(errors="replace").splitlines()
     except OSError:
         return ""
-    for line in reversed(lines):
+    for line in reversed(_without_go_stack(lines)):
         message = _error_message(line)
         if message:
             return "".join(letter for letter in message if letter.isprintable())[:_TEXT_LENGTH_MAX]
     return ""
+
+
+def _without_go_stack(lines: list[str]) -> list[str]:
+    """Remove a Go program's stack traces, which follow the reason for a crash. Python's precede it.
+
+    A panic is removed too if it only repeats a JSON record, which has more detail.
+    """
+    for index, line in enumerate(lines):
+        if crash := _GO_CRASH.match(line):
+            earlier = lines[:index]
+            if earlier and _error_message(earlier[-1]).startswith(line[crash.end() :]):
+                return earlier
+            return [*earlier, line]
+    if any(map(_GO_FRAME.match, lines)):  # the reason precedes the part that was read
+        return []
+    return lines
 
 
 def _error_message(line: str) -> str:
