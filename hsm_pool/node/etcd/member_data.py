@@ -34,6 +34,13 @@ _CLUSTER_REQUEST_BYTES_MAX: Final = 1024
 _SET_VERSION: Final = 1300
 _SET_MEMBER: Final = 1301
 _ENTRY_RECORD: Final = 2
+_VARINT: Final = rb"[\x80-\xff]{0,9}[\0-\x7f]"
+_ENTRY_START: Final = re.compile(
+    rb"\0{4}[\0\x81-\x87]\x08\x02\x10%b\x1a%b(\x08\0\x10%b\x18%b)" % ((_VARINT,) * 4)
+)
+"""Matches a record from the fourth byte of its size, and captures its entry's type, term and index."""
+_PROBE_INTERVAL_BYTES: Final = 512 * 1024
+_PROBE_BYTES: Final = 4096
 _APPLIED_INDEX: Final = re.compile(rb"consistent_index(\0\0.{6})", re.DOTALL)
 
 
@@ -108,7 +115,7 @@ def _read(member: Path, binary: Minor) -> StoredVersion | None:
 def _cluster_requests(log: Path, after: int) -> Iterator[tuple[int, dict[int, Any]]]:
     """Yield the Raft index and fields of the requests that may change the cluster's version or members."""
     for file in sorted(log.glob("*.wal"), reverse=True):
-        for record in map(_fields, _matching_records(file)):
+        for record in map(_fields, _matching_records(file, after)):
             if record[1] != _ENTRY_RECORD:  # Record.type and Record.data
                 continue
             entry = _fields(record[3])
@@ -118,14 +125,27 @@ def _cluster_requests(log: Path, after: int) -> Iterator[tuple[int, dict[int, An
             return
 
 
-def _matching_records(file: Path) -> Iterator[bytes]:
+def _matching_records(file: Path, after: int) -> Iterator[bytes]:
     with _mapped(file) as content:
-        start = 8
+        start = _tail_offset(content, after) + 8
         # A record follows its 56-bit size, and is padded to eight bytes. The rest of the file is zero.
         while size := int.from_bytes(content[start - 8 : start - 1], "little"):
             if size <= _CLUSTER_REQUEST_BYTES_MAX and _CLUSTER_REQUEST.search(content, start, start + size):
                 yield content[start : start + size]
             start += size + -size % 8 + 8
+
+
+def _tail_offset(segment: mmap.mmap, after: int) -> int:
+    """Return the offset of a record that precedes all valid entries with an index above ``after``.
+
+    A segment can hold 400,000 records and has no index, so this samples it from its end. In Raft, an entry
+    replaces all earlier ones with a higher index.
+    """
+    for probe in reversed(range(0, len(segment), _PROBE_INTERVAL_BYTES)):
+        match = _ENTRY_START.search(segment, probe, probe + _PROBE_BYTES)
+        if match and match.start() % 8 == 3 and _fields(match[1])[3] <= after:
+            return match.start() - 3
+    return 0
 
 
 def _adds_member_again(member: Path, added: dict[int, int]) -> bool:

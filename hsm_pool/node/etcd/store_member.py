@@ -30,6 +30,8 @@ SNAPSHOT_COUNT = 1000
 """The number of transactions between etcd's snapshots. etcd keeps this many transactions, plus 5,000, in
 memory.
 """
+_LOG_SEGMENTS = 2
+"""How many 64 MB segments etcd retains, and reads at each start. It never deletes one that it still needs."""
 _BATCHING = {"backend-batch-interval": "10s", "backend-batch-limit": "500"}
 """How long and for how many changes etcd defers updating its database file; the default is 100 ms.
 
@@ -158,6 +160,7 @@ def command_of(
         "peer-key-file": settings.peer_identity.key_file,
         "peer-trusted-ca-file": settings.peer_identity.ca_file,
         "snapshot-count": str(SNAPSHOT_COUNT),
+        "max-wals": str(_LOG_SEGMENTS),
         "quota-backend-bytes": str(settings.quota_bytes),
         "max-request-bytes": str(limits.MESSAGE_BYTES_MAX),  # see limits.MERGE_BYTES_MAX
         "cipher-suites": _CIPHERS,
