@@ -11,6 +11,7 @@ import os
 import re
 import zlib
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO, Final, TypeVar
 
@@ -82,6 +83,12 @@ def _newest_segment(data_directory: Path) -> Path:
     if newest is None:
         raise FileNotFoundError
     return newest
+
+
+def _remove_old_repair_copies(data_directory: Path) -> None:
+    with suppress(OSError):  # the copies only take space
+        for copy in sorted(data_directory.glob("member/wal/*.wal.broken"))[:-1]:
+            copy.unlink()
 
 
 def _number(segment: Path) -> int:
@@ -162,6 +169,18 @@ class MemberLog:
             return self._run(lambda: advance(self._directory, mark))
         except OSError:  # the check before the member's next start decides
             return None
+
+    def is_missing(self) -> bool:
+        """Return whether the log has no segment. Other errors can be temporary, and do not count."""
+        try:
+            self._run(lambda: _newest_segment(self._directory))
+        except OSError as error:
+            return isinstance(error, FileNotFoundError)
+        return False
+
+    def remove_old_repair_copies(self) -> None:
+        """Delete all but the newest of the copies that etcd leaves when it repairs a torn segment."""
+        self._run(lambda: _remove_old_repair_copies(self._directory))
 
     def _modification(self) -> tuple[Path, int] | None:
         try:

@@ -120,17 +120,22 @@ class StoreDisk:
             if after.state is not before.state:
                 self._log_state()
 
-    def poll(self) -> bool:
-        """If the member has just created its write-ahead log, record that fact and return True.
+    def poll(self, *, member_runs: bool = False) -> bool:
+        """Notice that the member's log was created, deleted or put back. Return whether the state changed.
 
-        etcd stores the member's ID when it creates the log.
+        etcd stores the member's ID when it creates the log. It runs for up to 30 s without the files.
         """
-        return self.creating_log and self.may_start() and not self.creating_log
+        before = self._disk.state
+        if self.creating_log or (member_runs and (before is State.DAMAGED or self._is_log_deleted())):
+            self.may_start()
+        return self._disk.state is not before
 
     def may_start(self) -> bool:
-        """Check the member's log. Call this after its data directory has been prepared."""
+        """Check and clean up the member's log. Call this after its data directory has been prepared."""
         with self._lock:
             self.apply(disk_rule.LogChecked(self._log_includes(self._disk.log_mark)))
+            if self._member_log and self._disk.may_start:
+                self._member_log.remove_old_repair_copies()
             return self._disk.may_start
 
     def follow_log(self) -> None:
@@ -150,6 +155,10 @@ class StoreDisk:
         with self._lock:
             for event in disk_rule.round_events(sent, views):
                 self.apply(event)
+
+    def _is_log_deleted(self) -> bool:
+        # A node that was moved as a whole still has its log.
+        return self._member_log is not None and self._member_log.is_missing() and self._node.exists()
 
     def _log_includes(self, mark: LogMark | None) -> bool:
         if self._member_log is None:

@@ -165,7 +165,7 @@ def run(
                 _replace(settings, new, partition, member, users)
                 disk.apply(disk_rule.Admitted(new.number))
                 changed = True
-            changed = disk.poll() or changed
+            changed = disk.poll(member_runs=bool(member and member.process)) or changed
             _kill_if_hung(settings, partition, version)
             for child in children:
                 changed = child.settle() or changed

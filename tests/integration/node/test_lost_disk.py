@@ -96,8 +96,9 @@ def test_a_store_member_that_lost_its_disk_does_not_vote(pool: RunningPool) -> N
             with pool.paused(other, "store_member"):
                 with pool.paused(LOST, "store_member"):  # keeps the files from changing
                     shutil.rmtree(Path(pool.connection.partitions[LOST].data_directory) / "store")
+                    until(lambda: row_of(pool, LOST)["store_disk_lost"], 30, "a report before etcd exits")
                     mhsm("kill", str(LOST), "--what", "store", "--data-dir", str(pool.directory))
-                until(lambda: row_of(pool, LOST)["store_disk_lost"], 30, "the agent says it")
+                until(lambda: not row_of(pool, LOST)["process_ids"]["store_member"], 30, "the member's exit")
                 pool.send_signal(lagging, "store_member", signal.SIGCONT)
                 # These two would form a majority. The next agent also refuses to start the member.
                 pool.send_signal(LOST, "node_agent", signal.SIGKILL)

@@ -256,3 +256,31 @@ def test_a_node_of_an_external_cluster_needs_no_log(tmp_path):
     disk = StoreDisk(replace(settings_of(tmp_path), store_member=None), 0)
     disk.follow_log()
     assert (disk.may_start(), disk.current.is_lost) == (True, False)
+
+
+@pytest.mark.parametrize("is_intact", [True, False])
+def test_a_start_keeps_only_the_newest_repair_copy(tmp_path: Path, is_intact: bool) -> None:
+    settings = settings_of(tmp_path)
+    write_log(tmp_path)
+    disk = StoreDisk(settings, 0)
+    copies = [member_logs.segment_of(tmp_path / "store", n).with_suffix(".wal.broken") for n in range(3)]
+    for copy in copies:
+        copy.touch()
+    if not is_intact:
+        member_logs.segment_of(tmp_path / "store").unlink()
+    assert disk.may_start() == is_intact
+    assert [copy.exists() for copy in copies] == [not is_intact, not is_intact, True]
+
+
+@pytest.mark.parametrize("moved", ["store", "store/member/wal", member_logs.segment_of(Path("store")), ""])
+def test_a_running_members_log_is_lost_unless_it_moved_with_its_node(tmp_path: Path, moved: str) -> None:
+    directory = tmp_path / "node"
+    directory.mkdir()
+    disk = StoreDisk(settings_of(directory), 0)
+    write_log(directory)
+    assert disk.poll(member_runs=True)
+    (directory / moved).rename(tmp_path / "elsewhere")
+    assert disk.poll(member_runs=True) == disk.current.is_lost == bool(moved)
+    (tmp_path / "elsewhere").rename(directory / moved)
+    assert disk.poll(member_runs=True) == bool(moved)
+    assert disk.current.state is State.TRUSTED
