@@ -32,16 +32,13 @@ def _by_lower(words: Iterable[str]) -> Mapping[str, str]:
     return {word.lower(): word for word in words}
 
 
-_DATA_ACTIONS: Final = _by_lower(
-    prefix + name for name in roles.ACTIONS_BY_NAME for prefix in ("", roles.PREFIX)
-)
 _ENUMERATIONS: Final = {
     "alg": _by_lower(ALGORITHM_NAMES),
     "enc": _by_lower(KEY_TRANSPORT_NAMES),
     "crv": _by_lower(curve.azure_name for curve in Curve if curve is not Curve.NONE),
     "key_ops": _by_lower((*(operation.azure_name for operation in KeyOperation), DERIVE_KEY)),
-    "dataactions": _DATA_ACTIONS,
-    "notdataactions": _DATA_ACTIONS,
+    "dataactions": roles.ACTION_SPELLINGS,
+    "notdataactions": roles.ACTION_SPELLINGS,
     "connectivity_mode": _by_lower(("Public", "PrivateEndpoint")),
     "issuer.name": _by_lower((certificate_policy.SELF, certificate_policy.UNKNOWN)),
     "release_policy.contenttype": _by_lower((RELEASE_POLICY_CONTENT_TYPE,)),

@@ -104,6 +104,10 @@ _A = DataAction
 FORMER_NAMES: Final = {"ekm/read": _A.EKM_READ, "ekm/write": _A.EKM_WRITE, "ekm/delete": _A.EKM_DELETE}
 """Names that custom roles may still use, although Azure does not know them."""
 ACTIONS_BY_NAME: Final = {action.value: action for action in DataAction} | FORMER_NAMES
+ACTION_SPELLINGS: Final = {
+    (prefix + name).lower(): prefix + name for name in ACTIONS_BY_NAME for prefix in ("", PREFIX)
+}
+"""The documented spelling of each lowercase name."""
 _READ_ROLES = frozenset({_A.ROLE_ASSIGNMENTS_READ, _A.ROLE_DEFINITIONS_READ})
 _MANAGE_ROLES = _READ_ROLES | {
     _A.ROLE_ASSIGNMENTS_WRITE,
@@ -645,8 +649,8 @@ def parse_scope(scope: str) -> str:
 
 
 def parse_data_actions(names: Iterable[str], field: str) -> tuple[str, ...]:
-    """Validate data actions and return them in the caller's order, without prefixes or duplicates."""
-    found = dict.fromkeys(name.removeprefix(PREFIX) for name in names)
+    """Validate data actions in any letter case. Return them in order, without prefixes or duplicates."""
+    found = dict.fromkeys(ACTION_SPELLINGS.get(name.lower(), name).removeprefix(PREFIX) for name in names)
     for name in sorted(found.keys() - ACTIONS_BY_NAME.keys()):
         shown = name if _SHOWABLE.fullmatch(name) else "an entry"
         raise InvalidField(f"{shown} is not a known data action; wildcards are not supported", field=field)

@@ -230,10 +230,17 @@ def test_custom_roles_are_limited_to_fifty_with_unique_names() -> None:
     do(state, CreateRoleDefinition(custom(50, "one more")))
 
 
+@pytest.mark.parametrize("prefix", ["", roles.PREFIX])
+@pytest.mark.parametrize("spell", [str.upper, str.lower, str.swapcase])
+def test_data_actions_in_any_case_get_the_documented_spelling(prefix, spell) -> None:
+    names = tuple(roles.ACTIONS_BY_NAME)
+    assert roles.parse_data_actions([spell(prefix + name) for name in names], "f") == names
+
+
 def test_data_actions_are_known_and_have_no_wildcards() -> None:
     names = ["keys/sign/action", roles.PREFIX + "keys/sign/action", "keys/create"]
     assert roles.parse_data_actions(names, "f") == ("keys/sign/action", "keys/create")
-    for junk in ("*", "keys/*", "keys/sign", "", "KEYS/SIGN/ACTION", "keys/sign/action "):
+    for junk in ("*", "keys/*", "keys/sign", "", "keys/sign/action "):
         with pytest.raises(errors.InvalidField):
             roles.parse_data_actions([junk], "f")
     with pytest.raises(errors.InvalidField, match=r"^keys/sign is not a known data action;"):
