@@ -30,6 +30,8 @@ PARTITIONS_MAX: Final = 16
 
 POOL_ID_LENGTH_MAX: Final = 128
 
+_CONTROL = re.compile(r"[\0-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
+"""Controls, line separators, bidirectional overrides and surrogates. A path may contain any kind of space."""
 _ENDPOINT: Final = re.compile(r"(?:[A-Za-z0-9.-]{1,253}|\[[0-9A-Fa-f:.]{2,45}\]):([0-9]{1,5})")
 
 
@@ -81,7 +83,7 @@ def _fields(value: Any, names: set[str], where: str) -> dict[str, Any]:
 
 
 def _text(value: Any, where: str, length_max: int = 4096) -> str:
-    if not isinstance(value, str) or not 1 <= len(value) <= length_max or not value.isprintable():
+    if not isinstance(value, str) or not 1 <= len(value) <= length_max or _CONTROL.search(value):
         raise SettingsError(f"{where}: must be a string of 1-{length_max} printable characters")
     return value
 

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from hsm_pool.client.connection import Connection
 from hsm_pool.common.files.regular_files import open_own_file
+from hsm_pool.common.printable import is_printable
 from hsm_pool.node.files import damage
 
 FAILURES_SHOWN = 2
@@ -103,7 +104,7 @@ def last_error(log: Path, begin: int = 0) -> str:
     for line in reversed(_without_go_stack(lines)):
         message = _error_message(line)
         if message:
-            return "".join(letter for letter in message if letter.isprintable())[:_TEXT_LENGTH_MAX]
+            return "".join(filter(is_printable, message))[:_TEXT_LENGTH_MAX]
     return ""
 
 

@@ -34,6 +34,7 @@ from typing import Any, Final
 
 import yaml
 
+from hsm_pool.common.printable import first_unprintable
 from security_domain import fingerprints
 
 PLAN_BYTES_MAX: Final = 64 * 1024
@@ -174,8 +175,10 @@ def check_value(parameter: Parameter, value: str) -> str:
             raise PlanRefused(f"{where}: cannot expand '~' in the path: no such home directory") from None
     if not value or len(value) > VALUE_LENGTH_MAX:
         raise PlanRefused(f"{where}: the value must have 1 to {VALUE_LENGTH_MAX} characters")
-    if not value.isprintable() or value.startswith("-"):
-        raise PlanRefused(f"{where}: the value must be printable and must not begin with a dash")
+    if character := first_unprintable(value):
+        raise PlanRefused(f"{where}: the value must be printable, but contains {character}")
+    if value.startswith("-"):
+        raise PlanRefused(f"{where}: the value must not begin with a dash")
     if parameter.kind == "integer":
         if not (value.isascii() and value.isdigit() and int(value) <= INTEGER_MAX):
             raise PlanRefused(f"{where}: must be a whole number up to {INTEGER_MAX}")
@@ -358,6 +361,6 @@ def _checked_text(value: object, where: str) -> str:
             f"{where} must be text and not empty; quote a value that looks like a number or a date"
         )
     # Allow line feeds only, so that a plan cannot control the terminal or hide text.
-    if not all(character.isprintable() or character == "\n" for character in value):
-        raise PlanRefused(f"{where} has control characters")
+    if character := first_unprintable(value.replace("\n", "")):
+        raise PlanRefused(f"{where} has control characters ({character})")
     return value.strip()

@@ -10,6 +10,7 @@ from typing import Final
 
 from hsm_pool import limits
 from hsm_pool.common.guids import GUID
+from hsm_pool.common.printable import first_unprintable
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.core.objects.ids import ObjectKind
 
@@ -73,8 +74,10 @@ def principal_id(value: str) -> str:
 
 def text(value: str, field: str, length_min: int, length_max: int) -> str:
     """Validate the length of a display string, and check that it is printable."""
-    if not length_min <= len(value) <= length_max or not value.isprintable():
+    if not length_min <= len(value) <= length_max:
         raise InvalidField(f"{field} must be {length_min}-{length_max} printable characters", field=field)
+    if character := first_unprintable(value):
+        raise InvalidField(f"{field} must be printable, but contains {character}", field=field)
     return value
 
 
