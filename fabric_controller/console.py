@@ -130,8 +130,12 @@ def _default_data_directory() -> Path:
         return Path(named)
     state_home = os.environ.get("XDG_STATE_HOME", "")
     # The XDG specification requires relative paths to be ignored.
-    base = Path(state_home) if Path(state_home).is_absolute() else Path.home() / ".local" / "state"
-    return base / "mhsm"
+    if Path(state_home).is_absolute():
+        return Path(state_home, "mhsm")
+    try:
+        return Path.home() / ".local" / "state" / "mhsm"
+    except RuntimeError:
+        fail("this user has no home directory", "use --data-dir to select the pool")
 
 
 def _load_settings(settings_file: Path | None, data_directory: Path | None) -> FabricSettings:

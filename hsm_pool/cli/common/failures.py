@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import os
+from pathlib import Path
+
 import click
 
 from hsm_pool.cli.common import inactive_pool, programs
 from hsm_pool.cli.common.exit_codes import FAILED, LOCKED, QUORUM, UNKNOWN, UNREACHABLE, VERIFICATION, Failure
 from hsm_pool.cli.common.suggestions import hints_for_error, quote, with_pool_options
+from hsm_pool.client import user_directories
 from hsm_pool.client.connection import (
     NoClient,
     NoConnection,
@@ -123,6 +127,21 @@ def _outage_hints(error: MHSMError, index: str) -> str:
     return "\n".join(hints)
 
 
+def _directory_hints(error: OSError) -> str:
+    """Say how to choose another directory if a default one cannot be created."""
+    hints = {
+        user_directories.state(): "to store the pool elsewhere, use --data-dir or set XDG_STATE_HOME",
+        user_directories.data(): "to install programs elsewhere, set XDG_DATA_HOME",
+    }
+    path = Path(str(error.filename))
+    return "\n".join(
+        hint
+        for directory, hint in hints.items()
+        if (directory.is_relative_to(path) or path.is_relative_to(directory))
+        and not os.access(directory, os.W_OK)
+    )
+
+
 def _failure_of(error: Exception, request_id: str | None, key: str) -> Failure:
     text = error.message if isinstance(error, MHSMError) else str(error)
     retry = f"retry with --request-id {request_id}" if request_id else "retry the command"
@@ -154,7 +173,9 @@ def _failure_of(error: Exception, request_id: str | None, key: str) -> Failure:
             return Failure(text, "mhsm status", UNREACHABLE)
         case OSError():
             detail = error.strerror or text
-            return Failure(f"{error.filename}: {detail}" if error.filename else detail)
+            return Failure(
+                f"{error.filename}: {detail}" if error.filename else detail, _directory_hints(error)
+            )
         case MHSMError():
             return Failure(text, hints_for_error(error, key))
         case SecurityDomainError():

@@ -23,6 +23,7 @@ from hsm_pool.common.process import interpreter
 
 _MODULE: Final = "pkcs11/p11-kit-client.so"
 _LIBRARY_DIRECTORIES: Final = ("/usr/lib/*", "/usr/lib64", "/usr/lib", "/usr/local/lib", "/opt/homebrew/lib")
+_SOCKET_PATH_BYTES_MAX: Final = 107
 _START_SECONDS: Final = 5.0
 """How long to wait for a server that is still starting."""
 _socket_option = click.option(
@@ -61,6 +62,11 @@ def serve(path: Path | None, public_client: str | None, data_dir: Path, as_json:
 
     connection = load_running(data_dir)
     location = _socket(connection, path)
+    if len(bytes(location)) > _SOCKET_PATH_BYTES_MAX:
+        fail(
+            f"{location}: a socket's path must be at most {_SOCKET_PATH_BYTES_MAX} bytes",
+            "give a shorter one as --socket, to this command and to mhsm pkcs11 setup",
+        )
     tokens = Tokens(connection, _optional_client(connection, public_client))
     try:
         server = Server(tokens, location)
@@ -164,7 +170,10 @@ def setup(
         command = interpreter.module_command("hsm_pool.cli", "pkcs11", "stdio", "--data-dir", str(home))
         if public_client is not None:
             command += ["--public-client", _client(connection, public_client)]
-        module_file = module_file.expanduser()
+        try:
+            module_file = module_file.expanduser()
+        except RuntimeError:
+            fail(f"{module_file}: no such home directory", "give --module-file an absolute path")
         _write_unless_identical(module_file, f"remote: |{shlex.join(command)}\n")
     java = home / "pkcs11" / "java.cfg"
     _write_unless_identical(java, f"name = managed-hsm\nlibrary = {module}\nslotListIndex = 0\n")

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from hsm_pool import limits
+from hsm_pool.client import user_directories
 from hsm_pool.cloud.messages import ApiError
 from hsm_pool.common.files.atomic_write import create_directories, publish
 
@@ -24,9 +25,7 @@ _HOST_SCRIPT: Final = Path(__file__).with_name("azurite_host.cjs")
 
 def user_directory() -> Path:
     """Return the directory into which ``mhsm setup --azurite`` installs."""
-    data_home = Path(os.environ.get("XDG_DATA_HOME", ""))
-    base = data_home if data_home.is_absolute() else Path.home() / ".local" / "share"
-    return base / "mhsm" / f"azurite-{VERSION}"
+    return user_directories.data() / f"azurite-{VERSION}"
 
 
 def find() -> Path | None:

@@ -8,6 +8,7 @@ import subprocess
 from contextlib import suppress
 from pathlib import Path
 
+from hsm_pool.client import user_directories
 from hsm_pool.common.health import etcd_versions
 from hsm_pool.common.health.etcd_versions import Version
 from hsm_pool.node.etcd import etcd_wrapper
@@ -21,10 +22,7 @@ class EtcdUnusable(Exception):
 
 def user_binary() -> Path:
     """Return the per-user etcd path: $XDG_DATA_HOME/mhsm/bin/etcd or ~/.local/share/mhsm/bin/etcd."""
-    data_home = os.environ.get("XDG_DATA_HOME", "")
-    # The XDG specification says to ignore relative paths.
-    base = Path(data_home) if Path(data_home).is_absolute() else Path.home() / ".local" / "share"
-    return base / "mhsm" / "bin" / "etcd"
+    return user_directories.data() / "bin" / "etcd"
 
 
 def find_etcd(configured: str | None) -> str:
