@@ -47,9 +47,11 @@ _FIELDS: dict[str, type] = {
 }
 ACTIVATION, RECOVERY, VERIFICATION = "activation", "recovery", "verification"
 SHARE_ROTATION, NEW_GENERATION = "share_rotation", "new_generation"
-PURPOSES = frozenset({ACTIVATION, RECOVERY, VERIFICATION, SHARE_ROTATION, NEW_GENERATION})
+DISK_RECOVERY = "disk_recovery"
+PURPOSES = frozenset({ACTIVATION, RECOVERY, VERIFICATION, SHARE_ROTATION, NEW_GENERATION, DISK_RECOVERY})
 WITH_OFFICERS = frozenset({SHARE_ROTATION})
 """The ceremony purposes for which a submission also signs the digest of the new officers."""
+_WITH_DETAIL = WITH_OFFICERS | {DISK_RECOVERY}
 _SHARE_FIELDS: dict[str, type] = {
     "pool_id": str,
     "generation": int,
@@ -72,7 +74,7 @@ class AttemptContext:
     purpose: str = RECOVERY
     """The kind of ceremony that the officer approves by submitting the share: one of :data:`PURPOSES`."""
     detail: bytes = b""
-    """For a share rotation, the digest of the new officers and quorum; otherwise b""."""
+    """The digest of a share rotation's new officers and quorum, or of a recovered disk; otherwise b""."""
 
     def __post_init__(self) -> None:
         """Validate the fields.
@@ -86,10 +88,10 @@ class AttemptContext:
                 f"the attempt id must be {ATTEMPT_ID_BYTES} bytes, and the exchange key "
                 f"{EXCHANGE_KEY_BYTES} bytes"
             )
-        if self.purpose not in PURPOSES or len(self.detail) != (32 if self.purpose in WITH_OFFICERS else 0):
+        if self.purpose not in PURPOSES or len(self.detail) != (32 if self.purpose in _WITH_DETAIL else 0):
             raise SubmissionRefused(
                 "the ceremony's purpose is unknown, or 'detail' has the wrong length: "
-                "it must be 32 bytes for 'share_rotation' and empty for other purposes"
+                "it must be 32 bytes for 'share_rotation' and 'disk_recovery', and empty for other purposes"
             )
 
     @property
@@ -160,6 +162,23 @@ def officers_digest(thumbprints: Sequence[str], required: int) -> bytes:
     return hashlib.sha256(bind("mhsm-sd/new-officers/v1", required, *thumbprints)).digest()
 
 
+@dataclass(frozen=True, slots=True)
+class RecoveredDisk:
+    """What an officer approves in a disk recovery. mhsm.security_domain.v1.DiskRecovery has the fields."""
+
+    pool_id: str
+    sequence: int
+    head_digest: bytes
+    missing_sequence: int
+    testing: bool
+
+    @property
+    def digest(self) -> bytes:
+        """The ``detail`` of a submission."""
+        fields = (self.pool_id, self.sequence, self.head_digest, self.missing_sequence, int(self.testing))
+        return hashlib.sha256(bind("mhsm-sd/recovered-disk/v1", *fields)).digest()
+
+
 def make_submission(
     file: bytes,
     officer_private_key: PrivateKey,
@@ -178,7 +197,8 @@ def make_submission(
         attempt_id: The 16-byte ID of this run of the ceremony.
         exchange_public_key: The 32-byte X25519 public key that was generated for this run.
         purpose: What the officer approves. A ceremony rejects shares submitted for another purpose.
-        detail: For a share rotation, the result of :func:`officers_digest`.
+        detail: For a share rotation, the result of :func:`officers_digest`. For a disk recovery,
+            :attr:`RecoveredDisk.digest`.
 
     Raises:
         InvalidFile: The file is not a security domain.
@@ -295,7 +315,7 @@ def open_submission(
         )
     if (fields["purpose"], detail) != (context.purpose, context.detail):
         raise SubmissionRefused(
-            "the officer approved a different purpose or different new officers than those of this ceremony",
+            "the officer approved a different purpose, disk or set of new officers than this ceremony has",
             officer,
         )
     mnemonic = open_with_exchange_key(sealed, exchange_key, context.info(officer), officer).decode(

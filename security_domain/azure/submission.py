@@ -178,7 +178,7 @@ def open_submission(
         )
     if (fields["purpose"], detail) != (context.purpose, context.detail):
         raise SubmissionRefused(
-            "the officer approved a different purpose or different new officers than those of this ceremony",
+            "the officer approved a different purpose, disk or set of new officers than this ceremony has",
             thumbprint,
         )
     share = Secret(open_with_exchange_key(sealed, exchange_key, context.info(thumbprint), thumbprint))

@@ -152,7 +152,7 @@ DECLARATIONS: Final[tuple[tuple[Traits, str], ...]] = (
     (replace(_WRITE, in_vault_log=True), "SecretExpiredEventGridNotification"),
     (_WRITE, "DrawFault PurgeDeletedVault AdvanceVaultPurge"),
     (replace(_READ, routine=True), "NoteCheckpoint"),
-    (_LASTING, "PartitionServe EnablePurgeProtection ChainDecision FrequentCalls"),
+    (_LASTING, "PartitionServe EnablePurgeProtection ChainDecision FrequentCalls RecoverDiskRecords"),
     (_LASTING, "AuditLogCreate AuditLogResume AuditChainGap"),
 )
 """Each row has the traits of the operations that it names, separated by spaces."""

@@ -19,6 +19,7 @@ from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import BackupRefused, VersionUnreadable, WriteNotVerified
 from hsm_pool.partition.core.cluster.restore import BATCH_BYTES, BATCH_RECORDS
 from hsm_pool.partition.core.model import (
+    PAYMENT,
     AccessRecord,
     ObjectRecord,
     ObjectVersion,
@@ -28,8 +29,11 @@ from hsm_pool.partition.core.model import (
     RoleDefinitionRecord,
     VaultRecord,
     estimated_bytes,
+    object_name,
 )
 from hsm_pool.partition.core.objects import unreadable
+from hsm_pool.partition.core.objects.ids import ObjectId
+from hsm_pool.partition.core.state import State, View
 from hsm_pool.partition.store import codec, lmk_record, vault_authority
 from hsm_pool.partition.store.sealing import PoolKeys, open_version, seal_material
 from mhsm.record.v1 import record_pb2
@@ -86,6 +90,29 @@ class StoredAccess:
 
 
 Stored = StoredObject | StoredAccess
+
+
+def of_pool(state: State) -> list[Stored]:
+    """Return everything that a full backup contains."""
+    entries: list[Stored] = [*all_objects(state), *map(StoredAccess, state.access_records())]
+    if isinstance(payment := state.get(PAYMENT), PaymentRecord):
+        entries.append(StoredAccess(payment))
+    return entries
+
+
+def all_objects(state: State) -> list[StoredObject]:
+    """Return all keys of the Managed HSM and all objects in vaults, each with its stored versions."""
+    return [stored_object(state, object_id) for object_id in state.object_ids(state.object_count())]
+
+
+def stored_object(view: View, object_id: ObjectId) -> StoredObject:
+    record = view.get(object_name(object_id))
+    if not isinstance(record, ObjectRecord):
+        raise BackupRefused("cannot take the backup: one of the keys to back up no longer exists")
+    versions = (
+        unreadable.version_or_placeholder(view, object_id, version) for version in record.stored_version_ids
+    )
+    return StoredObject(record, tuple(versions))
 
 
 def into_parts(everything: Iterable[Stored]) -> list[tuple[Stored, ...]]:

@@ -7,14 +7,15 @@ result.
 ::
 
     download        every officer proves their share ──► first transaction: the pool is active
-    init_recovery   quorum ──► a locked pool serves again, or a new pool joins the lost pool's domain
+    init_recovery   quorum ──► a locked pool serves again, or a new pool joins the lost pool's domain,
+                               with the content of its disk if the new pool has a copy of one
     verify          quorum ──► nothing changes
     rotate_shares   quorum ──► new file ──► quorum of the new officers ──► the file is replaced
     new_generation  every new officer proves their share ──► new secret and key-encryption key
 
 "Quorum" means that the required number of officers submit their shares (guarantee G4). A ceremony exists only
-in the memory of one partition's child process. Nothing is written until the last step, which is a single
-transaction. A crash before that step leaves the pool unchanged, and the ceremony must be started again.
+in the memory of one partition's child process. Nothing is written until the last step, which is
+atomic. A crash before that step leaves the pool unchanged, and the ceremony must be started again.
 """
 
 from __future__ import annotations
@@ -24,10 +25,11 @@ import os
 import re
 import threading
 from collections.abc import Sequence
+from dataclasses import replace
 
 from hsm_pool import limits
 from hsm_pool.errors import AlreadyActivated, CeremonyState, InvalidField, ShareRefused
-from hsm_pool.partition.ceremony import epochs
+from hsm_pool.partition.ceremony import disk_recovery, epochs
 from hsm_pool.partition.ceremony.ceremony_attempts import (
     ATTEMPT_ID_BYTES,
     IN_PROGRESS,
@@ -79,6 +81,9 @@ class Ceremonies:
         return attempt.hardening if attempt and not attempt.complete else ()
 
     def current(self) -> Ceremony | None:
+        attempt = self._attempts.current
+        if attempt and attempt.disk and attempt.complete:  # the last share holds the lock while it recovers
+            return replace(attempt.snapshot(), complete=False)
         with self._lock:
             attempt = self._attempts.live()
             if attempt is None:
@@ -115,6 +120,7 @@ class Ceremonies:
                 raise status.refusal()
             if status.state is not PartitionState.PROVISIONED:
                 raise AlreadyActivated("the pool is already active")
+            disk_recovery.reject_if_pending(self._partition.settings)
             attempt = self._attempts.live()
             if (
                 attempt
@@ -160,7 +166,12 @@ class Ceremonies:
                 )
             elif file:
                 file, azure_file = _split_by_format(file)
-            attempt = self._open(Purpose.RECOVERY, file, azure_file, sealed, lifetime_seconds)
+            if status.state is PartitionState.PROVISIONED and disk_recovery.is_pending(
+                self._partition.settings
+            ):
+                attempt = self._open_disk(file, azure_file, lifetime_seconds)
+            else:
+                attempt = self._open(Purpose.RECOVERY, file, azure_file, sealed, lifetime_seconds)
             attempt.new_pool = status.state is PartitionState.PROVISIONED
             return attempt.snapshot()
 
@@ -302,6 +313,7 @@ class Ceremonies:
         with self._lock:
             attempt = self._attempts.require(attempt_id)
             if attempt.purpose is not Purpose.RECOVERY:
+                disk_recovery.reject_if_pending(self._partition.settings)
                 raise CeremonyState("a restore blob can be uploaded only during a recovery")
             upload = ceremony_pb2.UploadCommand(restore_blob=restore_blob)
             try:
@@ -359,6 +371,15 @@ class Ceremonies:
         request = ceremony_pb2.CeremonyRequest(create=command)
         return self._attempts.begin(purpose, attempt_id, request, resolve_lifetime(lifetime_seconds))
 
+    def _open_disk(self, file: bytes, azure_file: bytes, lifetime_seconds: int) -> Attempt:
+        disk = disk_recovery.DiskRecovery(self._partition.settings)
+        files = disk.domain_files(file, azure_file)
+        sealed = disk.header.sealed_epoch
+        digest = disk.approved.digest
+        attempt = self._open(Purpose.DISK_RECOVERY, *files, sealed, lifetime_seconds, disk_digest=digest)
+        attempt.disk = disk
+        return attempt
+
     def _open(
         self,
         purpose: Purpose,
@@ -370,6 +391,7 @@ class Ceremonies:
         new_officers: list[bytes] | None = None,
         new_required: int = 0,
         all_new_officers: bool = False,
+        disk_digest: bytes = b"",
     ) -> Attempt:
         attempt_id = os.urandom(ATTEMPT_ID_BYTES)
         is_recovery = purpose is Purpose.RECOVERY
@@ -379,7 +401,8 @@ class Ceremonies:
             attempt_id=attempt_id,
             sealed_pool_keys=sealed.sealed_pool_keys,
             epoch=sealed.epoch,
-            give_keys=is_recovery,
+            give_keys=is_recovery or purpose is Purpose.DISK_RECOVERY,
+            disk_digest=disk_digest,
             new_officer_certificates_der=new_officers or [],
             new_required=new_required,
             all_new_officers=all_new_officers,

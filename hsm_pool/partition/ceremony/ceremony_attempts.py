@@ -12,6 +12,7 @@ from hsm_pool.common.process.threads import NO_THREAD, try_start
 from hsm_pool.errors import CeremonyState, InvalidField, Overloaded
 from hsm_pool.partition.attestation.evidence import exchange_key_report_data
 from hsm_pool.partition.ceremony.ceremony_start import start_child
+from hsm_pool.partition.ceremony.disk_recovery import DiskRecovery
 from hsm_pool.partition.ceremony.parent import CeremonyChild
 from hsm_pool.partition.deadline import boot_time
 from hsm_pool.partition.runtime import pool_header
@@ -35,6 +36,7 @@ class Purpose(IntEnum):
     VERIFICATION = 3
     SHARE_ROTATION = 4
     NEW_GENERATION = 5
+    DISK_RECOVERY = 6
 
 
 _STATES = {
@@ -43,6 +45,7 @@ _STATES = {
     Purpose.VERIFICATION: {PartitionState.SERVING, PartitionState.DRAINED},
     Purpose.SHARE_ROTATION: {PartitionState.SERVING, PartitionState.DRAINED},
     Purpose.NEW_GENERATION: {PartitionState.SERVING},
+    Purpose.DISK_RECOVERY: {PartitionState.PROVISIONED},
 }
 """The partition states in which each kind of ceremony may start and continue."""
 
@@ -77,6 +80,7 @@ class Ceremony:
     all_new_officers: bool = False
     superseded: bool = False
     """Whether a change at another partition prevents the ceremony from completing."""
+    disk: DiskRecovery | None = None
 
 
 @dataclass(slots=True)
@@ -105,6 +109,7 @@ class Attempt:
     hardening: tuple[pool_pb2.HardeningMeasure.ValueType, ...] = ()
     accepted_officers: tuple[str, ...] = ()
     complete: bool = False
+    disk: DiskRecovery | None = None
     timer: threading.Timer | None = None
     """Aborts the attempt when it expires."""
 
@@ -137,6 +142,7 @@ class Attempt:
             lifetime_seconds=self.lifetime_seconds,
             all_new_officers=self.all_new_officers,
             superseded=superseded,
+            disk=self.disk,
         )
 
 

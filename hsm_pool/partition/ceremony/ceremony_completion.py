@@ -43,6 +43,10 @@ def complete(
             digest = attempt.request_digest
             new = epochs.NewDomain(attempt.file, attempt.azure_file, backup_key, digest)
             epochs.begin(partition, new, requester.operation)
+        case Purpose.DISK_RECOVERY:
+            assert attempt.disk is not None
+            secret = SecretBytes(result.pool_keys_secret)
+            attempt.disk.activate(partition, attempt.file, attempt.azure_file, secret, requester)
         case Purpose.SHARE_ROTATION:
             replace_file(partition, attempt.file, attempt.azure_file, attempt.old_header_digest, requester)
         case Purpose.NEW_GENERATION:

@@ -39,6 +39,7 @@ from security_domain.errors import InvalidFile, RejectionReason, SecurityDomainE
 from security_domain.recovery import Recovery
 from security_domain.submission import (
     ACTIVATION,
+    DISK_RECOVERY,
     NEW_GENERATION,
     RECOVERY,
     SHARE_ROTATION,
@@ -121,11 +122,9 @@ class _Ceremony:
             )
 
     def _signed_purpose(self) -> tuple[str, bytes]:
-        """Return the (purpose, detail) pair that each officer must sign when submitting a share.
-
-        The purpose is recovery, verification or share rotation. For a share rotation, the detail is a digest
-        of the new officers and quorum. Otherwise the detail is empty.
-        """
+        """Return the (purpose, detail) pair that each officer must sign when submitting a share."""
+        if self._open.disk_digest:
+            return DISK_RECOVERY, self._open.disk_digest
         if self.new_thumbprints:
             return SHARE_ROTATION, officers_digest(self.new_thumbprints, self._open.new_required)
         return (RECOVERY if self._open.give_keys else VERIFICATION), b""

@@ -65,7 +65,13 @@ def begin(
         AlreadyActivated: Another activation came first.
         CommitUnknown: The store did not respond in time.
     """
-    pool_id = partition.settings.pool_id
+    header, keys = first_epoch(partition.settings.pool_id, new)
+    header.unconfirmed = unconfirmed
+    partition.activation.activate(header, keys, operation, inherited)
+
+
+def first_epoch(pool_id: str, new: NewDomain) -> tuple[record_pb2.PoolHeader, PoolKeys]:
+    """Generate a new pool's keys, and the header in which they are encrypted to the security domain."""
     domain = new.domain
     keys = PoolKeys.generate(pool_id, domain.generation, new.backup_key).with_backup_keys(
         new.earlier_backup_keys
@@ -77,10 +83,9 @@ def begin(
         activation_request_digest=new.request_digest,
         recovery_public_key=domain.recovery_public_key,
         azure_security_domain_file=new.azure_file,
-        unconfirmed=unconfirmed,
     )
     _seal_into(header, keys, keys.epoch)
-    partition.activation.activate(header, keys, operation, inherited)
+    return header, keys
 
 
 def rotate(

@@ -26,7 +26,7 @@ from collections.abc import Sequence
 
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import AlreadyActivated, CeremonyState, CommitUnknown, NotActivated
-from hsm_pool.partition.ceremony import epochs
+from hsm_pool.partition.ceremony import disk_recovery, epochs
 from hsm_pool.partition.ceremony.ceremonies import Ceremonies, request_digest
 from hsm_pool.partition.ceremony.ceremony_attempts import ATTEMPT_ID_BYTES, IN_PROGRESS
 from hsm_pool.partition.ceremony.ceremony_start import start_child
@@ -136,6 +136,7 @@ class UnverifiedDownload:
             raise status.refusal()
         if self._ceremonies.current() is not None:
             raise CeremonyState(IN_PROGRESS)
+        disk_recovery.reject_if_pending(self._partition.settings)
         new = self._create_domain(1, certificates_der, required, digest)
         try:
             epochs.begin(self._partition, new, requester.operation, unconfirmed=True)

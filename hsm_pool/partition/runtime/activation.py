@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import uuid
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
+from typing import TypeVar
 
+from hsm_pool import limits
 from hsm_pool.common.settings import PartitionSettings
-from hsm_pool.errors import AlreadyActivated, CommitUnknown
+from hsm_pool.errors import AlreadyActivated, CeremonyState, CommitUnknown
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.core.access import role_management, roles
 from hsm_pool.partition.core.model import POOL, PoolRecord, RoleAssignment
@@ -16,8 +19,9 @@ from hsm_pool.partition.runtime.lifecycle import Lifecycle
 from hsm_pool.partition.store import chain
 from hsm_pool.partition.store.etcd_client import Conflict, EtcdClient, EtcdError
 from hsm_pool.partition.store.sealing import PoolKeys
-from mhsm.record.v1.record_pb2 import PoolHeader
+from mhsm.record.v1.record_pb2 import LogEntry, PoolHeader
 
+_T = TypeVar("_T")
 _ATTEMPTS_MAX = 10
 _RETRY_SECONDS = 0.3
 
@@ -49,45 +53,81 @@ class Activation:
             CommitUnknown: The store is not responding.
             Tampered: The header is unreadable or belongs to another pool.
         """
-        value = self._read_header()
+        value = self._read(chain.HEADER_KEY)
         return None if value is None else pool_header.parse(value, self._settings.pool_id)
 
-    def _read_header(self) -> bytes | None:
+    def _read(self, key: str) -> bytes | None:
+        return self._retry(lambda: self._store.get(key))
+
+    def _retry(self, call: Callable[[], _T]) -> _T:
+        """A restarting store fails at once. Giving up would make all officers submit again."""
         for _ in range(_ATTEMPTS_MAX):
             try:
-                return self._store.get(chain.HEADER_KEY)
+                return call()
             except EtcdError:
                 if self._lifecycle.closing.wait(_RETRY_SECONDS):
                     break
         raise CommitUnknown("the store is not responding; retry the request with the same request_id")
 
     def activate(
-        self, header: PoolHeader, keys: PoolKeys, operation: Operation, inherited: Changes | None = None
+        self,
+        header: PoolHeader,
+        keys: PoolKeys,
+        operation: Operation,
+        inherited: Changes | None = None,
+        recovered: Iterable[Changes] = (),
     ) -> None:
-        """Activate the pool: write its header and its initial records to etcd atomically, and start serving.
+        """Activate the pool: write its initial records and its header to etcd, and start serving.
+
+        Each batch of ``recovered`` is one more transaction. The header is part of the last one, and no
+        partition reads a store that has no header, so the activation is still atomic.
 
         Raises:
             AlreadyActivated: Another request has already activated the pool.
+            CeremonyState: Another partition has begun to activate the pool.
             CommitUnknown: The store did not respond in time.
         """
+        index = self._settings.index
         value = pool_header.serialize(header)
-        first = first_transaction(self._settings, value, keys, operation, inherited)
-        puts = {**first.puts, chain.HEADER_KEY: value}
-        # The compare-and-swap makes retries safe: at most one header is ever committed.
-        for _ in range(_ATTEMPTS_MAX):
-            try:
-                result = self._store.transact(chain.HEADER_KEY, None, puts)
-            except EtcdError:
-                # A restarting store fails at once. Giving up would make all officers submit again.
-                if self._lifecycle.closing.wait(_RETRY_SECONDS):
-                    break
-                continue
-            if isinstance(result, Conflict) and self._read_header() != value:
-                raise AlreadyActivated("the pool is already active")
-            operation.on_chain = True
-            self._lifecycle.adopt(keys, "activation", header)
+        pending = first_transaction(self._settings, value, keys, operation, inherited)
+        previous_head = None
+        table = chain.TableDigest()
+        for changes in recovered:
+            self._write(previous_head, pending.puts)
+            if previous_head is None:
+                self._delete_all_but(pending.puts)
+            previous_head = pending.puts[chain.HEAD_KEY]
+            entry = LogEntry.FromString(pending.puts[chain.log_key(pending.sequence)])
+            table.update((change.opaque_id, change.new_digest) for change in entry.changes)
+            head = chain.read_head(keys, previous_head)
+            audit = Operation("RecoverDiskRecords", operation.identity, partition=index, items=len(changes))
+            record = audit.record(head.sequence + 1, 1)
+            pending = chain.build_transaction(keys, index, head, table, changes, [record])
+        self._write(previous_head, {**pending.puts, chain.HEADER_KEY: value})
+        operation.on_chain = True
+        self._lifecycle.adopt(keys, "activation", header)
+
+    def _write(self, head: bytes | None, puts: Mapping[str, bytes], deletes: Sequence[str] = ()) -> None:
+        """Commit if the store still has ``head``, or for None, if it has no header.
+
+        The comparison makes retries safe: at most one header is ever committed, after its own transactions.
+        """
+        compared = chain.HEADER_KEY if head is None else chain.HEAD_KEY
+        if not isinstance(self._retry(lambda: self._store.transact(compared, head, puts, deletes)), Conflict):
             return
-        raise CommitUnknown("the store did not respond; retry the request with the same request_id")
+        # The conflict may be with an earlier try of this write, whose response was lost.
+        header = self._read(chain.HEADER_KEY)
+        if header is not None and header != puts.get(chain.HEADER_KEY):
+            raise AlreadyActivated("the pool is already active")
+        if header is None and self._read(chain.HEAD_KEY) != puts.get(chain.HEAD_KEY):
+            raise CeremonyState("another partition has begun to activate the pool")
+
+    def _delete_all_but(self, first: Mapping[str, bytes]) -> None:
+        """Delete what an interrupted recovery has written, under keys that no longer exist."""
+        left = sorted(self._retry(self._store.load)[1].keys() - first.keys())
+        size = limits.OPERATIONS_PER_TRANSACTION_MAX
+        for start in range(0, len(left), size):
+            self._write(first[chain.HEAD_KEY], {}, left[start : start + size])
 
 
 def first_transaction(
@@ -101,7 +141,7 @@ def first_transaction(
 
     ``inherited`` has the records of a region that joins another one, instead of those from the settings.
     """
-    changes = dict(inherited or _first_records(settings))
+    changes = dict(inherited or first_records(settings))
     pool = changes[POOL]
     assert isinstance(pool, PoolRecord)
     changes[POOL] = replace(pool, header_digest=chain.value_digest(header))
@@ -111,7 +151,7 @@ def first_transaction(
     )
 
 
-def _first_records(settings: PartitionSettings) -> Changes:
+def first_records(settings: PartitionSettings) -> Changes:
     return {
         POOL: PoolRecord(
             settings.recoverable_days,

@@ -9,6 +9,7 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Protocol
 
@@ -17,9 +18,10 @@ from hsm_pool.common.azure.azure_policy import pool_policy
 from hsm_pool.common.azure.azure_policy.model import Violation
 from hsm_pool.common.azure.cloud_identity import PURGE_PROTECTION_FILE
 from hsm_pool.common.files import spare_files
+from hsm_pool.common.files.atomic_write import remove_durably
 from hsm_pool.common.health.fault_cause import FaultCause
 from hsm_pool.common.secret import SecretBytes
-from hsm_pool.common.settings import PartitionSettings
+from hsm_pool.common.settings import DISK_COPY_FILE, PartitionSettings
 from hsm_pool.errors import FirmwareRefused, MHSMError, RegionState
 from hsm_pool.partition.attestation.evidence import Attester
 from hsm_pool.partition.attestation.verifier import TrustAnchors, Verifier
@@ -232,7 +234,7 @@ class Partition:
             on_tampered=self.quarantine,
             on_faulty_write=self.on_faulty_write,
             on_header=self._publish_header,
-            on_loaded=self._check_firmware_floor,
+            on_loaded=self._on_loaded,
             hold_epoch=self.key_search.hold_epoch,
             report_firmware=self._report_firmware,
             trail=self.audit,
@@ -246,6 +248,12 @@ class Partition:
         The replica has already verified the header's digest.
         """
         self.lifecycle.send(HeaderApplied(pool_header.parse(value, self.settings.pool_id)))
+
+    def _on_loaded(self, pool: PoolRecord) -> None:
+        self._check_firmware_floor(pool)
+        # The store now has the recovered keys, and the copy would outlive their purge.
+        with suppress(OSError):
+            remove_durably(Path(self.settings.data_directory, DISK_COPY_FILE))
 
     def _check_firmware_floor(self, pool: PoolRecord) -> None:
         """Quarantine the partition if its firmware is below the pool's minimum security version.

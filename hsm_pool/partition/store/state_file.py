@@ -126,14 +126,8 @@ class StateDirectory:
 
     def unverified_sequence(self) -> int:
         """Return the saved sequence number, or 0. It needs no keys, so use it only to inform an operator."""
-        newest = 0
-        for turn in (0, 1):
-            slot = os.pread(self._slots, _SLOT_BYTES, turn * _SLOT_BYTES)
-            with suppress(struct.error, DecodeError):
-                length, _ = struct.unpack_from(_PREFIX, slot)
-                body = slot[_PREFIX_BYTES : _PREFIX_BYTES + length]
-                newest = max(newest, record_pb2.PartitionStateSecret.FromString(body).sequence)
-        return newest
+        heads = unverified_heads(os.pread(self._slots, 2 * _SLOT_BYTES, 0))
+        return max((head.sequence for head in heads), default=0)
 
     def has_head(self) -> bool:
         """Return whether this partition has ever saved a position in the pool's hash chain.
@@ -166,6 +160,17 @@ class StateDirectory:
         except (InvalidTag, ValueError):
             return None
         return PoolKeys(pool_id, SecretBytes(opened))
+
+
+def unverified_heads(content: bytes) -> list[record_pb2.PartitionStateSecret]:
+    """Return the readable copies in the content of a ``head`` file, without checking their MACs."""
+    heads = []
+    for start in (0, _SLOT_BYTES):
+        slot = content[start : start + _SLOT_BYTES]
+        with suppress(struct.error, DecodeError):
+            length, _ = struct.unpack_from(_PREFIX, slot)
+            heads.append(record_pb2.PartitionStateSecret.FromString(slot[_PREFIX_BYTES:][:length]))
+    return heads
 
 
 def _seal_key(sealing_key: SecretBytes, pool_id: str) -> bytes:

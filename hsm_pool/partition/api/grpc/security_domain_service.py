@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import asdict
+
 from hsm_pool.partition.api.grpc import convert
 from hsm_pool.partition.api.grpc.contract_errors import contract_errors
 from hsm_pool.partition.services.admin.security_domain import Ceremony, SecurityDomain
@@ -117,6 +119,15 @@ class SecurityDomainService:
             all_new_officers=ceremony.all_new_officers,
             superseded=ceremony.superseded,
         )
+        if disk := ceremony.disk:
+            message.disk.CopyFrom(
+                security_domain_pb2.DiskRecovery(
+                    **asdict(disk.approved),
+                    percent=disk.percent,
+                    objects=disk.objects,
+                    warnings=disk.warnings,
+                )
+            )
         if ceremony.file:
             domain = container.parse(ceremony.file)
             message.pool_id, message.generation = domain.pool_id, domain.generation

@@ -92,7 +92,7 @@ class SecurityDomainRoutes:
         This starts a recovery ceremony unless one is already in progress, so retries are safe.
         """
         del request
-        recovery = self._domain.uploadable() or self._domain.init_recovery()
+        recovery = self._domain.begin_upload()
         return Response({"key_format": "jwk", "transfer_key": recovery.transfer_key})
 
     def _upload(self, request: RestCall) -> Response:

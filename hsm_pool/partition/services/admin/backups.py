@@ -7,19 +7,17 @@ from __future__ import annotations
 
 import hashlib
 import threading
-import uuid
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Generic, TypeVar
 
 from hsm_pool import limits
-from hsm_pool.common.azure import cloud_identity
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import BackupRefused, InvalidField, RestoreState, VersionsDiffer
-from hsm_pool.partition.backup import bundle, contents
+from hsm_pool.partition.backup import bundle, contents, principals
 from hsm_pool.partition.backup.bundle import Domain, Manifest, Sealer, Snapshot
-from hsm_pool.partition.backup.contents import Stored, StoredAccess, StoredObject
+from hsm_pool.partition.backup.contents import Stored, StoredObject
 from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.access.roles import Access
 from hsm_pool.partition.core.certificates import certificates
@@ -34,16 +32,12 @@ from hsm_pool.partition.core.commands import (
 )
 from hsm_pool.partition.core.keys import external_keys
 from hsm_pool.partition.core.model import (
-    PAYMENT,
-    ObjectRecord,
     ObjectVersion,
     PaymentRecord,
     RestorePhase,
     RestoreRecord,
-    object_name,
 )
-from hsm_pool.partition.core.objects import lifecycle, object_names, pool_limits, unreadable
-from hsm_pool.partition.core.objects.ids import ObjectId
+from hsm_pool.partition.core.objects import lifecycle, object_names, pool_limits
 from hsm_pool.partition.core.state import State, View
 from hsm_pool.partition.deadline import boot_time
 from hsm_pool.partition.runtime import backup_keys, last_backup
@@ -60,7 +54,6 @@ from security_domain.encoding import canonical
 
 A = TypeVar("A")
 _SNAPSHOT_SECONDS = 600.0
-_BUILT_IN_PRINCIPALS = ("development", "administrator")
 _SNAPSHOTS_MAX = 4
 
 
@@ -155,14 +148,13 @@ class Backups:
             source = serving.replica.stable_snapshot(call.deadline)
             roles.check(source.state, call.access())
             restore.refuse_while_restoring(source.state)
-            assigned = [StoredAccess(record) for record in source.state.access_records()]
-            if isinstance(payment := source.state.get(PAYMENT), PaymentRecord):
-                assigned.append(StoredAccess(payment))
-            head, keys = source.head, all_objects(source.state)
+            head = source.head
+            objects = source.state.object_count()
             pool_id = self._partition.settings.pool_id
-            snapshot = Snapshot(pool_id, head.sequence, head.digest, len(keys), self._checkpoints())
+            snapshot = Snapshot(pool_id, head.sequence, head.digest, objects, self._checkpoints())
             sealer = Sealer(backup_id, *self._domain_and_key(serving))
-            backup = _Backup(sealer, snapshot, contents.into_parts([*keys, *assigned]), used_at=boot_time())
+            parts = contents.into_parts(contents.of_pool(source.state))
+            backup = _Backup(sealer, snapshot, parts, used_at=boot_time())
             self._make_room()
             self._backups[backup_id] = backup
             return backup.started
@@ -333,23 +325,7 @@ class Backups:
         return any(text.partition("\n")[0] in own for text in snapshot.audit_checkpoints)
 
     def _new_ids(self, manifest: Manifest) -> tuple[tuple[str, str], ...]:
-        """Return each built-in principal's id in the backup's pool, paired with its id in this pool.
-
-        An id is derived from the pool's id and the principal's name, and the manifest authenticates the id of
-        the backup's pool. No other principal can therefore be mistaken for a built-in one.
-        """
-        settings = self._partition.settings
-        source_pool = uuid.UUID(manifest.snapshot.source_pool_id)
-        this_pool = uuid.UUID(settings.pool_id)
-        if source_pool == this_pool or not settings.has_development_issuer:
-            return ()
-        cloud = cloud_identity.load(settings)
-        if cloud and uuid.UUID(cloud.tenant_id) != this_pool:
-            return ()  # a Managed HSM in another pool's cloud has that tenant's principals
-        return tuple(
-            (str(uuid.uuid5(source_pool, name)), str(uuid.uuid5(this_pool, name)))
-            for name in _BUILT_IN_PRINCIPALS
-        )
+        return principals.new_ids(self._partition.settings, manifest.snapshot.source_pool_id)
 
     def cancel(self, call: Call, restore_id: str) -> RestoreStatus:
         """Cancel the restore and keep the existing keys.
@@ -404,7 +380,7 @@ class Backups:
             lifecycle.refuse_managed(view, owner.object_id)
             external_keys.check_stored_in_pool(lifecycle.version_of(view, owner), "back up")
             linked = certificates.linked_records(view, owner)
-            stored = [_stored(view, entry.object_id) for entry in (owner, *linked)]
+            stored = [contents.stored_object(view, entry.object_id) for entry in (owner, *linked)]
             pool_limits.check_backup(
                 owner.object_id, (record for entry in stored for record in entry.records)
             )
@@ -557,18 +533,3 @@ def _manifest(data: bytes) -> bytes:
 
 def _part(data: bytes) -> bytes:
     return values.bounded_bytes(data, limits.BACKUP_PART_BYTES_MAX, "part", "content")
-
-
-def all_objects(state: State) -> list[StoredObject]:
-    """Return all keys of the Managed HSM and all objects in vaults, each with its stored versions."""
-    return [_stored(state, object_id) for object_id in state.object_ids(state.object_count())]
-
-
-def _stored(view: View, object_id: ObjectId) -> StoredObject:
-    record = view.get(object_name(object_id))
-    if not isinstance(record, ObjectRecord):
-        raise BackupRefused("cannot take the backup: one of the keys to back up no longer exists")
-    versions = (
-        unreadable.version_or_placeholder(view, object_id, version) for version in record.stored_version_ids
-    )
-    return StoredObject(record, tuple(versions))

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from hsm_pool.errors import AlreadyActivated, CeremonyState, InvalidField
-from hsm_pool.partition.ceremony import repeated_download
+from hsm_pool.partition.ceremony import disk_recovery, repeated_download
 from hsm_pool.partition.ceremony.ceremonies import Ceremonies, completed_activation
 from hsm_pool.partition.ceremony.ceremony_attempts import Ceremony as Ceremony  # noqa: PLC0414 - a result type
 from hsm_pool.partition.ceremony.ceremony_attempts import Purpose
@@ -138,6 +138,12 @@ class SecurityDomain:
         """Return the recovery in progress, if it can accept an upload of the security domain, or None."""
         current = self._ceremonies.current()
         return current if current and current.purpose is Purpose.RECOVERY and current.transfer_key else None
+
+    def begin_upload(self) -> Ceremony:
+        """Return a recovery that accepts a restore blob, and start one unless it is in progress."""
+        if self._partition.state is PartitionState.PROVISIONED:
+            disk_recovery.reject_if_pending(self._partition.settings)
+        return self.uploadable() or self.init_recovery()
 
     def is_restored(self) -> bool:
         """Return True if the partition has the pool's keys, or False if it is still obtaining them.

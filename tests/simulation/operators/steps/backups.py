@@ -10,8 +10,8 @@ from random import Random
 from hsm_pool.client import calls
 from hsm_pool.client.builders import backup_calls
 from hsm_pool.errors import MHSMError
+from hsm_pool.partition.backup.contents import all_objects
 from hsm_pool.partition.core.model import RestorePhase
-from hsm_pool.partition.services.admin.backups import all_objects
 from security_domain import container
 from tests.simulation.operators.history import Step
 from tests.simulation.operators.ledger import Key

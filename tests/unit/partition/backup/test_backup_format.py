@@ -18,6 +18,7 @@ from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import BackupRefused, LimitExceeded, VersionUnreadable, WriteNotVerified
 from hsm_pool.partition.backup import bundle, contents
 from hsm_pool.partition.backup.bundle import Domain, Sealer, Snapshot
+from hsm_pool.partition.backup.contents import all_objects
 from hsm_pool.partition.core.cluster.restore import BATCH_RECORDS
 from hsm_pool.partition.core.model import (
     CertificateRecord,
@@ -28,7 +29,6 @@ from hsm_pool.partition.core.model import (
 )
 from hsm_pool.partition.core.objects import pool_limits
 from hsm_pool.partition.core.state import State
-from hsm_pool.partition.services.admin.backups import all_objects
 from hsm_pool.partition.store import codec
 from hsm_pool.partition.store.sealing import PoolKeys, open_material, seal_material
 from mhsm.record.v1 import record_pb2

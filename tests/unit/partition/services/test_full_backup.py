@@ -10,6 +10,7 @@ import pytest
 from hsm_pool import limits
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.partition.backup import contents
+from hsm_pool.partition.backup.contents import all_objects
 from hsm_pool.partition.core import dispatch
 from hsm_pool.partition.core.commands import (
     AdvanceRestore,
@@ -40,7 +41,6 @@ from hsm_pool.partition.core.model import (
     stored_bytes,
 )
 from hsm_pool.partition.core.state import Overlay
-from hsm_pool.partition.services.admin.backups import all_objects
 from hsm_pool.partition.store import vault_authority
 from hsm_pool.partition.store.sealing import PoolKeys, open_version, seal_material
 from tests.support.core_commands import oid, payload_for

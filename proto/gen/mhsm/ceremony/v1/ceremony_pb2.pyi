@@ -127,6 +127,7 @@ class OpenCommand(_message.Message):
     TRANSFER_KEY_NAME_FIELD_NUMBER: _builtins.int
     ALL_NEW_OFFICERS_FIELD_NUMBER: _builtins.int
     LIFETIME_SECONDS_FIELD_NUMBER: _builtins.int
+    DISK_DIGEST_FIELD_NUMBER: _builtins.int
     security_domain_file: _builtins.bytes
     """The security domain file; empty if a restore blob or the Azure-format document contains it."""
     attempt_id: _builtins.bytes
@@ -147,6 +148,8 @@ class OpenCommand(_message.Message):
     """For a share rotation: whether every new officer must submit a share."""
     lifetime_seconds: _builtins.int
     """The attempt's lifetime, which the transfer key's certificate must cover."""
+    disk_digest: _builtins.bytes
+    """For a disk recovery: the digest of what the officers approve."""
     @_builtins.property
     def new_officer_certificates_der(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """For a share rotation: the new officers' certificates, DER."""
@@ -165,10 +168,11 @@ class OpenCommand(_message.Message):
         transfer_key_name: _builtins.str = ...,
         all_new_officers: _builtins.bool = ...,
         lifetime_seconds: _builtins.int = ...,
+        disk_digest: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["all_new_officers", b"all_new_officers", "attempt_id", b"attempt_id", "azure_security_domain_file", b"azure_security_domain_file", "epoch", b"epoch", "give_keys", b"give_keys", "lifetime_seconds", b"lifetime_seconds", "new_officer_certificates_der", b"new_officer_certificates_der", "new_required", b"new_required", "sealed_pool_keys", b"sealed_pool_keys", "security_domain_file", b"security_domain_file", "transfer_key_name", b"transfer_key_name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["all_new_officers", b"all_new_officers", "attempt_id", b"attempt_id", "azure_security_domain_file", b"azure_security_domain_file", "disk_digest", b"disk_digest", "epoch", b"epoch", "give_keys", b"give_keys", "lifetime_seconds", b"lifetime_seconds", "new_officer_certificates_der", b"new_officer_certificates_der", "new_required", b"new_required", "sealed_pool_keys", b"sealed_pool_keys", "security_domain_file", b"security_domain_file", "transfer_key_name", b"transfer_key_name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -2297,6 +2297,62 @@ class Renewal(_message.Message):
 Global___Renewal: _TypeAlias = Renewal  # noqa: Y015
 
 @_typing.final
+class DiskCopy(_message.Message):
+    """The ciphertext of a lost pool's disk, which a new pool's partition stores until a quorum recovers it."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class ValuesEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.bytes
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.bytes = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    POOL_ID_FIELD_NUMBER: _builtins.int
+    MISSING_SEQUENCE_FIELD_NUMBER: _builtins.int
+    VALUES_FIELD_NUMBER: _builtins.int
+    FORMAT_FIELD_NUMBER: _builtins.int
+    pool_id: _builtins.str
+    """The lost pool's id."""
+    missing_sequence: _builtins.int
+    """The newest transaction that a partition had applied and that the disk lacks; 0 if none is known."""
+    format: _builtins.int
+    """1."""
+    @_builtins.property
+    def values(self) -> _containers.ScalarMap[_builtins.str, _builtins.bytes]:
+        """The header, the head, the records and the newest log entries, by their keys without the pool's prefix."""
+
+    def __init__(
+        self,
+        *,
+        pool_id: _builtins.str = ...,
+        missing_sequence: _builtins.int = ...,
+        values: _abc.Mapping[_builtins.str, _builtins.bytes] | None = ...,
+        format: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["format", b"format", "missing_sequence", b"missing_sequence", "pool_id", b"pool_id", "values", b"values"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DiskCopy: _TypeAlias = DiskCopy  # noqa: Y015
+
+@_typing.final
 class PartitionStateSecret(_message.Message):
     """What a partition seals to its own disk."""
 

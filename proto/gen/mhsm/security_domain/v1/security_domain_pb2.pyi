@@ -42,6 +42,8 @@ class _CeremonyPurposeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Cerem
     """Replaces officers or quorum."""
     CEREMONY_PURPOSE_NEW_GENERATION: _CeremonyPurpose.ValueType  # 5
     """Replaces the security domain; all new officers submit their shares."""
+    CEREMONY_PURPOSE_DISK_RECOVERY: _CeremonyPurpose.ValueType  # 6
+    """Activates a pool that was created with --recover-from, with the content of a lost pool's disk."""
 
 class CeremonyPurpose(_CeremonyPurpose, metaclass=_CeremonyPurposeEnumTypeWrapper):
     """What a ceremony is for."""
@@ -58,6 +60,8 @@ CEREMONY_PURPOSE_SHARE_ROTATION: CeremonyPurpose.ValueType  # 4
 """Replaces officers or quorum."""
 CEREMONY_PURPOSE_NEW_GENERATION: CeremonyPurpose.ValueType  # 5
 """Replaces the security domain; all new officers submit their shares."""
+CEREMONY_PURPOSE_DISK_RECOVERY: CeremonyPurpose.ValueType  # 6
+"""Activates a pool that was created with --recover-from, with the content of a lost pool's disk."""
 Global___CeremonyPurpose: _TypeAlias = CeremonyPurpose  # noqa: Y015
 
 @_typing.final
@@ -88,6 +92,7 @@ class Ceremony(_message.Message):
     LIFETIME_SECONDS_FIELD_NUMBER: _builtins.int
     ALL_NEW_OFFICERS_FIELD_NUMBER: _builtins.int
     SUPERSEDED_FIELD_NUMBER: _builtins.int
+    DISK_FIELD_NUMBER: _builtins.int
     attempt_id: _builtins.bytes
     """16 random bytes that identify the attempt. Each submission is bound to them."""
     purpose: Global___CeremonyPurpose.ValueType
@@ -154,6 +159,10 @@ class Ceremony(_message.Message):
         an officer cannot be tricked into approving a different change.
         """
 
+    @_builtins.property
+    def disk(self) -> Global___DiskRecovery:
+        """Set in a disk recovery."""
+
     def __init__(
         self,
         *,
@@ -179,14 +188,67 @@ class Ceremony(_message.Message):
         lifetime_seconds: _builtins.int = ...,
         all_new_officers: _builtins.bool = ...,
         superseded: _builtins.bool = ...,
+        disk: Global___DiskRecovery | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["evidence", b"evidence", "expires", b"expires"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["disk", b"disk", "evidence", b"evidence", "expires", b"expires"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted", b"accepted", "accepted_officers", b"accepted_officers", "all_new_officers", b"all_new_officers", "attempt_id", b"attempt_id", "azure_security_domain_file", b"azure_security_domain_file", "complete", b"complete", "evidence", b"evidence", "exchange_public_key", b"exchange_public_key", "expires", b"expires", "generation", b"generation", "lifetime_seconds", b"lifetime_seconds", "new_file", b"new_file", "new_officers", b"new_officers", "new_pool", b"new_pool", "new_required", b"new_required", "partition_index", b"partition_index", "pool_id", b"pool_id", "purpose", b"purpose", "required", b"required", "security_domain_file", b"security_domain_file", "superseded", b"superseded", "transfer_key", b"transfer_key"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted", b"accepted", "accepted_officers", b"accepted_officers", "all_new_officers", b"all_new_officers", "attempt_id", b"attempt_id", "azure_security_domain_file", b"azure_security_domain_file", "complete", b"complete", "disk", b"disk", "evidence", b"evidence", "exchange_public_key", b"exchange_public_key", "expires", b"expires", "generation", b"generation", "lifetime_seconds", b"lifetime_seconds", "new_file", b"new_file", "new_officers", b"new_officers", "new_pool", b"new_pool", "new_required", b"new_required", "partition_index", b"partition_index", "pool_id", b"pool_id", "purpose", b"purpose", "required", b"required", "security_domain_file", b"security_domain_file", "superseded", b"superseded", "transfer_key", b"transfer_key"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Ceremony: _TypeAlias = Ceremony  # noqa: Y015
+
+@_typing.final
+class DiskRecovery(_message.Message):
+    """The state that a disk recovery restores, and its progress. Each submission is bound to the first five fields."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    POOL_ID_FIELD_NUMBER: _builtins.int
+    SEQUENCE_FIELD_NUMBER: _builtins.int
+    HEAD_DIGEST_FIELD_NUMBER: _builtins.int
+    MISSING_SEQUENCE_FIELD_NUMBER: _builtins.int
+    TESTING_FIELD_NUMBER: _builtins.int
+    PERCENT_FIELD_NUMBER: _builtins.int
+    OBJECTS_FIELD_NUMBER: _builtins.int
+    WARNINGS_FIELD_NUMBER: _builtins.int
+    pool_id: _builtins.str
+    """The lost pool's ID."""
+    sequence: _builtins.int
+    """The disk's last transaction. Any later change is lost, even a revocation."""
+    head_digest: _builtins.bytes
+    """SHA-256 of that transaction, which covers every record."""
+    missing_sequence: _builtins.int
+    """The newest transaction that a partition had applied and that the disk lacks; 0 if none is known."""
+    testing: _builtins.bool
+    """Whether the new pool has test controls, which can defeat expiry and purge protection."""
+    percent: _builtins.int
+    """The progress of the last SubmitShare call. The recovery continues if that call times out."""
+    objects: _builtins.int
+    """When complete: the number of recovered keys, secrets and certificates."""
+    @_builtins.property
+    def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """When complete: messages for the operator about what was not carried over."""
+
+    def __init__(
+        self,
+        *,
+        pool_id: _builtins.str = ...,
+        sequence: _builtins.int = ...,
+        head_digest: _builtins.bytes = ...,
+        missing_sequence: _builtins.int = ...,
+        testing: _builtins.bool = ...,
+        percent: _builtins.int = ...,
+        objects: _builtins.int = ...,
+        warnings: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["head_digest", b"head_digest", "missing_sequence", b"missing_sequence", "objects", b"objects", "percent", b"percent", "pool_id", b"pool_id", "sequence", b"sequence", "testing", b"testing", "warnings", b"warnings"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DiskRecovery: _TypeAlias = DiskRecovery  # noqa: Y015
 
 @_typing.final
 class DownloadSecurityDomainRequest(_message.Message):
