@@ -105,6 +105,8 @@ def _check_losses(directory: Path, accepted: Sequence[Path], found: list[damage.
     for pool in {each.directory for each in chosen}:
         losses.check(pool, [each.name for each in chosen if each.directory == pool])
     affected = [path for each in chosen for path in losses.affected(each.directory, each.name)]
+    if outdated_node is not None:
+        outdated_disk.ask_peers(directory, outdated_node)
     return Losses(chosen, affected, outdated_node)
 
 

@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+import sys
 from pathlib import Path
+from typing import Final
 
 from hsm_pool.cli.common.exit_codes import fail
-from hsm_pool.cli.common.terminal import echo
+from hsm_pool.cli.common.prompts import confirmed
+from hsm_pool.cli.common.terminal import echo, warn
+from hsm_pool.common.network import probes, topology
 from hsm_pool.data_directory import node_settings, pool_files
 from hsm_pool.node.etcd import member_log, store_disk
 from hsm_pool.node.node_agent import partition_admission
+
+_PROBE_SECONDS: Final = 5.0
 
 
 def find_node(directory: Path, path: Path) -> int | None:
@@ -24,9 +30,37 @@ def find_node(directory: Path, path: Path) -> int | None:
     if not member_log.exists(store):
         fail(
             f"--accept-loss: {store} has no log, so there is no data to continue with",
-            "use another machine's outdated disk; if there is none, recover a backup\nmhsm help machines",
+            "recover another machine's disk in a new pool\nmhsm help recovery",
         )
     return indexes[0]
+
+
+def ask_peers(directory: Path, index: int) -> None:
+    """Exit if both other etcd members run. Otherwise name the silent ones, and at a terminal, confirm.
+
+    A member runs only while its node trusts its disk. Its peer port responds even without a quorum.
+    """
+    links = topology.links_to_other_machines(node_settings.partition(directory, index))
+    machines = {link.endpoint: link.machine for link in links if link.purpose == "store_peer"}
+    member = node_settings.agent(directory, index).store_member
+    assert member is not None
+    identity = member.peer_identity
+    tls = probes.tls_context(identity.ca_file, identity.certificate_file, identity.key_file)
+    silent = probes.find_faults(list(machines), _PROBE_SECONDS, tls)
+    if not silent:
+        fail(
+            "--accept-loss: the etcd members of both other machines run with intact disks, so no loss is "
+            "necessary",
+            f"start without the option; the status then leads to mhsm-fabric replace {index}\nmhsm up",
+        )
+    for endpoint, fault in silent.items():
+        warn(
+            f"the etcd member of machine {machines[endpoint]} does not respond ({endpoint}: {fault.value}); "
+            "if its disk is newer, --accept-loss rolls back acknowledged changes"
+        )
+    echo("the safe way is --recover-from, which changes no disk (mhsm help recovery)", err=True)
+    if sys.stdin.isatty() and not confirmed("let the outdated disk vote again?", ""):
+        fail("nothing was changed", "mhsm help recovery")
 
 
 def accept(directory: Path, index: int) -> None:
