@@ -43,6 +43,8 @@ POOL_FORMAT = 5
 
 Since format 5, each MAC in the hash chain of transactions is tied to one version of the key-encryption key.
 """
+DISK_COPY_DIGEST = "disk_copy_sha256"
+"""A field of pool.json, if the pool was created to recover a disk."""
 MACHINE_FORMAT = 6
 """Format of one machine's directory in a three-machine pool; otherwise the same as format 5."""
 LAST_VERSION = "last-version"
@@ -113,6 +115,14 @@ def pool_settings(directory: Path) -> dict[str, Any]:
     if form == MACHINE_FORMAT and settings.get("machine") not in (None, *range(PARTITIONS)):
         raise DirectoryRefused(f'{file} is damaged: the "machine" field must be 0, 1, 2 or null')
     return settings
+
+
+def recovers_disk(directory: Path) -> bool:
+    """Return whether the pool was created with ``--recover-from``. A client's directory does not show it."""
+    try:
+        return DISK_COPY_DIGEST in pool_settings(directory)
+    except (OSError, ValueError, DirectoryRefused):
+        return False
 
 
 def local_nodes(pool: dict[str, Any]) -> list[int]:

@@ -58,4 +58,6 @@ def progress(ceremony: security_domain_pb2.Ceremony) -> str:
         parts.append(f"{ceremony.accepted} of {ceremony.required} shares")
     else:
         parts.append("waits for a restore blob")
+    if ceremony.disk.percent:
+        parts.append(f"{ceremony.disk.percent}% recovered")
     return ", ".join(parts)

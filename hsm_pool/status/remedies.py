@@ -28,6 +28,11 @@ DOWNLOAD: Final = (
         manual=Manual.OFFICERS,
     ),
 )
+UPLOAD_FOR_DISK: Final = Step(
+    words("mhsm security-domain upload --security-domain FILE --attempt-output recovery.json"),
+    "a quorum of the lost pool's officers must approve the recovery of its disk:",
+    manual=Manual.OFFICERS,
+)
 POLL: Final = Step(
     text="poll the download: GET /securitydomain/download/pending at any partition (mhsm help azure)",
     manual=Manual.OFFICERS,

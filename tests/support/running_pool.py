@@ -24,6 +24,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 
 from hsm_pool.cli.common.exit_codes import UNKNOWN, UNREACHABLE
+from hsm_pool.cli.security_domain import recovered_disk
 from hsm_pool.client import real_clock
 from hsm_pool.client.calls import Call
 from hsm_pool.client.connection import NoConnection
@@ -219,6 +220,8 @@ class PoolAccess(LocalPool):
         detail = b""
         if purpose in submission.WITH_OFFICERS:
             detail = submission.officers_digest(begun.new_officers, begun.new_required)
+        if purpose == submission.DISK_RECOVERY:
+            detail = recovered_disk.of_message(begun.disk).digest
         return submission.make_submission(
             begun.security_domain_file,
             officer.key,

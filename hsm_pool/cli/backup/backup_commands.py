@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
@@ -24,14 +23,14 @@ from hsm_pool.cli.common.options import (
 from hsm_pool.cli.common.output import format_count
 from hsm_pool.cli.common.progress import progress_bars
 from hsm_pool.cli.common.prompts import confirmed
-from hsm_pool.cli.common.suggestions import quote, with_pool_options
+from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.common.terminal import echo, warn
 from hsm_pool.cli.keys.key_output import resource
 from hsm_pool.client import backups
 from hsm_pool.client.builders import backup_calls
 from hsm_pool.client.locations import Location, open_location
 from hsm_pool.client.pool import Pool
-from hsm_pool.errors import MHSMError, RestoreState
+from hsm_pool.errors import RestoreState
 from hsm_pool.status import restores
 from hsm_pool.status.findings import as_text
 from hsm_pool.tools.harness.interruption import interruptible
@@ -171,28 +170,13 @@ def restore(location: str, yes: bool, common: CommonOptions) -> None:
             except KeyboardInterrupt:
                 _fail_if_restoring(pool, location)
                 raise
-        principals, steps = _find_lost_access(pool, source, source_pool_id)
+        principals, steps = lost_access.summarize(pool, source, source_pool_id)
     text = "1 object is restored" if counts.keys == 1 else f"{counts.keys} objects are restored"
     common.report(
         {"restore": restores.to_document(state), "principals_without_access": principals},
         text=text,
         next_steps="\n".join([*steps, "mhsm status"]) + lmk_hint,
     )
-
-
-def _find_lost_access(
-    pool: Pool, source: Location, source_pool_id: str
-) -> tuple[list[dict[str, Any]] | None, list[str]]:
-    """Return the principals that lost access, as JSON (None if that was not checked) and as next steps."""
-    try:
-        found = lost_access.find(pool, source, source_pool_id)
-    except MHSMError as error:  # the restore itself succeeded
-        return None, [f"not checked whether any principal lost access: {error.message}"]
-    documents = [
-        {**asdict(lost), "commands": [with_pool_options(command) for command in lost.commands]}
-        for lost in found
-    ]
-    return documents, [step for lost in found for step in lost_access.next_steps(lost)]
 
 
 def _fail_if_restoring(pool: Pool, location: str) -> None:

@@ -8,18 +8,18 @@ from __future__ import annotations
 
 import json
 from collections import defaultdict
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
-from hsm_pool.cli.common.suggestions import quote
+from hsm_pool.cli.common.suggestions import quote, with_pool_options
 from hsm_pool.client import principal_names
 from hsm_pool.client.connection import Connection
 from hsm_pool.client.locations import Location
 from hsm_pool.client.pool import Pool
 from hsm_pool.data_directory import cloud_settings
 from hsm_pool.data_directory.development_client import PRINCIPAL_NAME, object_id
-from hsm_pool.errors import InvalidField
+from hsm_pool.errors import InvalidField, MHSMError
 
 NAMES_FILE: Final = "principals.json"
 """An optional file in a backup. It is not authenticated, so a name counts only for the id derived from it."""
@@ -49,7 +49,22 @@ def save_names(connection: Connection, location: Location) -> None:
         location.write(NAMES_FILE, json.dumps(names).encode())
 
 
-def find(pool: Pool, location: Location, source_pool_id: str) -> list[LostAccess]:
+def summarize(
+    pool: Pool, source: Location | None, source_pool_id: str
+) -> tuple[list[dict[str, Any]] | None, list[str]]:
+    """Return the principals that lost access, as JSON (None if that was not checked) and as next steps."""
+    try:
+        found = find(pool, source, source_pool_id)
+    except MHSMError as error:  # the restore itself succeeded
+        return None, [f"not checked whether any principal lost access: {error.message}"]
+    documents = [
+        {**asdict(lost), "commands": [with_pool_options(command) for command in lost.commands]}
+        for lost in found
+    ]
+    return documents, [step for lost in found for step in next_steps(lost)]
+
+
+def find(pool: Pool, location: Location | None, source_pool_id: str) -> list[LostAccess]:
     """Return the principals that have role assignments or access policies, but belong to the source pool."""
     connection = pool.connection
     if source_pool_id == connection.pool_id:
@@ -92,7 +107,9 @@ def next_steps(lost: LostAccess) -> list[str]:
     return [hint, *lost.commands]
 
 
-def _saved_names(location: Location) -> list[str]:
+def _saved_names(location: Location | None) -> list[str]:
+    if location is None:
+        return []
     try:
         names = json.loads(location.read(NAMES_FILE, _NAMES_BYTES_MAX))
         return [name for name in names if PRINCIPAL_NAME.fullmatch(name)]

@@ -13,6 +13,7 @@ from typing import Final
 import click
 
 from hsm_pool.client.connection import NoClient, NoConnection
+from hsm_pool.data_directory import pool_files
 from hsm_pool.errors import MHSMError
 from hsm_pool.status import remedies
 from hsm_pool.status.findings import as_text
@@ -20,6 +21,7 @@ from mhsm.security_domain.v1 import security_domain_pb2
 
 DOWNLOAD: Final = as_text(remedies.DOWNLOAD)
 RECOVER: Final = as_text(remedies.DOWNLOAD[1:])
+UPLOAD_FOR_DISK: Final = as_text([remedies.UPLOAD_FOR_DISK])
 _RESTORE_COMMANDS: Final = (" restore", " restore-key", " backup check")
 _QUERY_SECONDS: Final = 3.0
 
@@ -32,10 +34,12 @@ def next_steps(default: str) -> str:
     is_restore = context.command_path.endswith(_RESTORE_COMMANDS)
     ceremony = _find_ceremony(context.params["data_dir"])
     if ceremony is None:
+        if pool_files.recovers_disk(context.params["data_dir"]):
+            return UPLOAD_FOR_DISK
         if is_restore:
             return RECOVER
         return default
-    if is_restore and ceremony.purpose != security_domain_pb2.CEREMONY_PURPOSE_RECOVERY:
+    if is_restore and ceremony.purpose == security_domain_pb2.CEREMONY_PURPOSE_ACTIVATION:
         return (
             "an activation is in progress, and its new security domain cannot decrypt existing backups\n"
             f"mhsm security-domain cancel --partition {ceremony.partition_index}\n{RECOVER}"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -13,6 +14,7 @@ from hsm_pool.cli.common.options import collect, json_option, output_directory_o
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.common.suggestions import quote
+from hsm_pool.cli.pool.up import pool_start, recover_from
 from hsm_pool.cli.pool.up.pool_settings import new_pool
 from hsm_pool.cli.pool.up.up_command import up
 from hsm_pool.cli.pool.up.up_options import PoolOptions
@@ -71,11 +73,18 @@ def machines_group() -> None:
     metavar="PORT",
     help="First of the consecutive ports used on each machine.",
 )
+@recover_from.options
 @json_option
 @typed_errors
 @collect("pool", PoolOptions)
 def create(
-    addresses: tuple[str, ...], output_dir: Path, name: str, first_port: int, as_json: bool, pool: PoolOptions
+    addresses: tuple[str, ...],
+    output_dir: Path,
+    name: str,
+    first_port: int,
+    as_json: bool,
+    pool: PoolOptions,
+    source: recover_from.Source,
 ) -> None:
     """Create the certificates and settings of a pool for three machines.
 
@@ -90,7 +99,13 @@ def create(
         fail(str(refused), "mhsm machines create --help")
     if output_dir.exists() and any(output_dir.iterdir()):
         fail(f"{output_dir} already exists", "choose another --output-dir")
-    pool_id = layout.provision(output_dir, new_pool(pool, find_etcd=False), machines)
+    new = new_pool(pool, find_etcd=False)
+    disk = recover_from.choose(source, output_dir)
+    try:
+        pool_start.check_disk_space(output_dir.absolute(), disk.copies_bytes)
+    except pool_start.NotStarted as full:
+        fail(str(full), "choose another --output-dir")
+    pool_id = layout.provision(output_dir, replace(new, disk_copy=disk.disk_copy), machines)
     directories = [output_dir / f"machine-{index}" for index in range(PARTITIONS)]
     operator = output_dir / "operator"
     moves = [f"{directory} to {host}" for directory, host in zip(directories, addresses, strict=True)]
@@ -102,6 +117,7 @@ def create(
                 for directory, host in zip(directories, addresses, strict=True)
             ],
             "operator_directory": str(operator),
+            **disk.fields,
         },
         as_json=as_json,
         text=f"created pool {pool_id} for three machines",

@@ -22,7 +22,7 @@ from hsm_pool.cli.common.files import write_new
 from hsm_pool.cli.common.input_files import errors_for_file, fail_on_parse_error, read_bounded, read_value
 from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, partition_option
 from hsm_pool.cli.common.suggestions import quote
-from hsm_pool.cli.security_domain import evidence_files
+from hsm_pool.cli.security_domain import evidence_files, recovered_disk
 from hsm_pool.cli.security_domain.ceremony_progress import DOMAIN_FILE, untested_officers
 from hsm_pool.cli.security_domain.evidence_files import Anchors
 from hsm_pool.client.builders import ceremony_options
@@ -95,14 +95,16 @@ class Attempt:
     all_new_officers: bool
     new_pool: bool
     """This field and the two before it are used only in hints. Files of release 1.4 and earlier lack them."""
+    disk: submission.RecoveredDisk | None = None
 
     @property
     def detail(self) -> bytes:
-        """A hash of the ceremony's new officers (share holders) and of how many of them form a quorum.
+        """A hash of the recovered disk, or of the new officers and their quorum. Empty in other ceremonies.
 
-        Each share submission is cryptographically bound to this hash, so that it cannot be reused in a
-        ceremony that appoints different officers. The value is empty if the ceremony appoints no officers.
+        Each submission is bound to this hash, so that it approves only what the officer was shown.
         """
+        if self.disk:
+            return self.disk.digest
         if self.purpose not in submission.WITH_OFFICERS:
             return b""
         return submission.officers_digest(self.new_officers, self.new_required)
@@ -129,6 +131,7 @@ def write_attempt(path: Path, ceremony: security_domain_pb2.Ceremony, data_dir: 
         "lifetime_seconds": ceremony.lifetime_seconds,
         "all_new_officers": ceremony.all_new_officers,
         "new_pool": ceremony.new_pool,
+        **recovered_disk.to_fields(ceremony),
         "evidence": evidence_files.encode(ceremony.evidence),
         "root_words": evidence_files.root_words(data_dir),
     }
@@ -162,6 +165,7 @@ def read_attempt(path: Path) -> Attempt:
             int(content.get("lifetime_seconds", 0)),
             bool(content.get("all_new_officers")),
             bool(content.get("new_pool")),
+            recovered_disk.from_fields(content),
         )
 
 
@@ -185,6 +189,7 @@ def restart_hint(attempt: Attempt) -> str:
     commands = {
         submission.ACTIVATION: f"download {new} --output NEW-DOMAIN.json --attempt-output NEW-ATTEMPT.json",
         submission.RECOVERY: "init-recovery --output NEW-ATTEMPT.json",
+        submission.DISK_RECOVERY: "init-recovery --output NEW-ATTEMPT.json",
         submission.VERIFICATION: "verify --output NEW-ATTEMPT.json",
         submission.SHARE_ROTATION: f"rotate-shares {new} --output NEW-ATTEMPT.json",
         submission.NEW_GENERATION: f"new-generation {new} --output NEW-ATTEMPT.json",
@@ -353,4 +358,5 @@ def to_document(ceremony: security_domain_pb2.Ceremony) -> dict[str, Any]:
         "security_domain_words": words(ceremony.security_domain_file),
         "exchange_key_words": words(ceremony.exchange_public_key),
         "exchange_certificate_words": words(certificate) if certificate else "",
+        **recovered_disk.to_fields(ceremony),
     }

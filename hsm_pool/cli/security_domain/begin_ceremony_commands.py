@@ -20,6 +20,7 @@ from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.common.terminal import echo, warn
+from hsm_pool.cli.security_domain import recovered_disk
 from hsm_pool.cli.security_domain.attempts import (
     azure_output_option,
     ceremony_partition_option,
@@ -264,14 +265,15 @@ def begin_recovery(
         next_steps = _restore_blob(output)
     elif domain_file and azure_document.is_document(file):
         next_steps = submit_share(output, domain_file) + " --officer-certificate OFFICER.crt"
-    ceremony = _begin(
-        common,
-        partition,
-        output,
-        lambda pool, index: pool.init_recovery(index, file, expires_in=expires_in),
-        next_steps,
-        domain_file,
-    )
+
+    def begin(pool: Pool, index: int) -> security_domain_pb2.Ceremony:
+        ceremony = pool.init_recovery(index, file, expires_in=expires_in)
+        if exchange_certificate_output and not ceremony.transfer_key:
+            pool.cancel_ceremony(index, ceremony.attempt_id)
+            fail("a disk recovery needs shares, not a restore blob", "omit --exchange-certificate-output")
+        return ceremony
+
+    ceremony = _begin(common, partition, output, begin, next_steps, domain_file)
     if exchange_certificate_output:
         pem = officers.certificate_pem(exchange_certificate(ceremony))
         write_new(exchange_certificate_output, pem, 0o644)
@@ -399,6 +401,7 @@ def _begin(
             f"partition {partition} waits for {_awaited(ceremony)} until {ceremony.expires.ToJsonString()}",
             *(f"{name}: {words(key)}" for name, key in keys.items() if key),
             *trust_fingerprints(ceremony, common.data_dir),
+            *recovered_disk.describe_ceremony(ceremony),
         ],
         next_steps=next_steps or submit_share(output, domain_file or DOMAIN_FILE),
     )

@@ -17,7 +17,7 @@ from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.prompts import confirmed
 from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.common.terminal import echo
-from hsm_pool.cli.security_domain import ceremony_progress
+from hsm_pool.cli.security_domain import ceremony_progress, recovered_disk
 from hsm_pool.cli.security_domain.attempts import (
     Attempt,
     attempt_option,
@@ -170,7 +170,13 @@ def submit_share(
         )
         return
     with common.connect() as pool:
-        ceremony = pool.submit_share(attempt.partition, attempt.attempt_id, submitted)
+        if attempt.disk:
+            ceremony = recovered_disk.submit(pool, attempt.partition, attempt.attempt_id, submitted, common)
+            if ceremony.complete:
+                recovered_disk.report(pool, ceremony.disk, to_document(ceremony), common)
+                return
+        else:
+            ceremony = pool.submit_share(attempt.partition, attempt.attempt_id, submitted)
         ceremony_progress.await_unlocked(pool, ceremony)
         ceremony_progress.await_handover(pool, ceremony)
     if submission_file:
@@ -274,6 +280,8 @@ def _purpose_lines(attempt: Attempt, domain_file: bytes = b"") -> list[str]:
     if new_officers:
         purpose_line += f", to any {required} of these officers"
     lines = [f"{purpose_line}; it cannot be used for anything else"]
+    if attempt.disk:
+        lines += recovered_disk.describe(attempt.disk)
     for thumbprint in new_officers:
         # The words are derived from the thumbprint, so neither can be changed without the other.
         fingerprint = words_of_digest(decode(thumbprint, 32))

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 import os
 import secrets
 import uuid
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from datetime import timedelta
 from pathlib import Path
 from typing import Any, Literal
@@ -40,6 +41,7 @@ from hsm_pool.data_directory.issuer_files import ATTESTATION_KEY, KEYS_PATH, SIG
 from hsm_pool.data_directory.node_settings import AGENT_FILE, PARTITION_FILE
 from hsm_pool.data_directory.pool_files import (
     ADMISSION_POLICY,
+    DISK_COPY_DIGEST,
     MACHINE_FORMAT,
     OWNER_ROOT,
     PLATFORM_ROOT,
@@ -154,6 +156,8 @@ class NewPool:
     pool_id: str | None = None
     primary: Path | None = None
     """For an extension, its primary's directory. It gets that client CA and firmware, and no token issuer."""
+    disk_copy: bytes = field(default=b"", repr=False)
+    """The serialized ciphertext of a disk that the pool is to recover."""
 
 
 class _Planes:
@@ -254,6 +258,8 @@ class _Builder:
         }
         if isinstance(self._new.tokens, ExternalIssuer) and (source := self._new.tokens.key_source()):
             pool[POOL_FIELD] = asdict(source)
+        if self._new.disk_copy:
+            pool[DISK_COPY_DIGEST] = hashlib.sha256(self._new.disk_copy).hexdigest()
         if self._machines:
             self._machines_and_operator(self._machines, pool)
         else:
@@ -371,6 +377,8 @@ class _Builder:
         for directory in ("partition", "logs", "store", "audit"):
             self._directory(self._building / base / directory)
         self._write(f"{base}/pki/{rest_formats.FILE}", self._new.rest_formats.encode())
+        if self._new.disk_copy:
+            self._write(f"{base}/partition/{settings_module.DISK_COPY_FILE}", self._new.disk_copy)
         me = f"partition/{index}"
         platform_certificate, platform_key = planes.platform.issue(
             f"spiffe://{self._pool_id}/platform/{index}", client=False, server=False

@@ -8,7 +8,7 @@ if TYPE_CHECKING:
     from hsm_pool.client.connection import Connection
     from hsm_pool.node.provisioning.ports import TakenPort
 
-RECOVER = "recover it in a new pool, from a backup\nmhsm help recovery"
+RECOVER = "recover it in a new pool, from its newest disk or else from a backup\nmhsm help recovery"
 _ACCESS_ERRORS = ("Permission denied", "shared librar", "ImportError", "ModuleNotFoundError", "does not run")
 """Parts of the errors with which a process fails if its sandbox hides a file."""
 

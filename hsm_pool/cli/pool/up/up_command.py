@@ -15,6 +15,7 @@ import time
 import uuid
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -32,6 +33,7 @@ from hsm_pool.cli.pool.up import (
     hardening_option,
     pool_settings,
     pool_start,
+    recover_from,
     start_plan,
     store_quota,
     task_limit,
@@ -66,6 +68,7 @@ _SILENT_SECONDS: Final = 10.0
 @click.command()
 @up_options.options
 @damaged_files.accept_loss_option
+@recover_from.options
 @data_directory_option
 @json_option
 @click.pass_context
@@ -81,6 +84,7 @@ def up(
     metrics_address: str | None,
     export_ca: Path | None,
     accept_loss: tuple[Path, ...],
+    source: recover_from.Source,
     start_timeout: int,
     disable_hardening: list[str],
     foreground: bool,
@@ -101,9 +105,10 @@ def up(
     The exit code is 5 if no partition can serve, unless the pool waits for its officers.
     """
     directory = data_dir.absolute()
+    disk = recover_from.choose(source, directory, activate=activate)
     losses = damaged_files.check_before_start(directory, accept_loss)
-    source = seed_file or context.obj  # see with_loaded_seed
-    seed = apply_command.seed_for_start(source, directory, activate=activate, azure_policy=azure_policy)
+    seed_source = seed_file or context.obj  # see with_loaded_seed
+    seed = apply_command.seed_for_start(seed_source, directory, activate=activate, azure_policy=azure_policy)
     request = start_plan.Request(
         pool=pool,
         explicit=up_options.given(context, pool),
@@ -127,7 +132,7 @@ def up(
         may_fork = is_new and (activate or pool.testing) and not foreground
         stack.enter_context(launcher.preloading() if may_fork else nullcontext())
         generated = _generate_officers() if is_new and activate else None
-        created = is_new and _create_pool(directory, pool)
+        created = is_new and _create_pool(directory, pool, disk)
         if not created:
             launcher.discard_preloader()
         writes = start_plan.plan(directory, request, losses, created=created)
@@ -172,7 +177,7 @@ def up(
         _report_failed_node(start)
         from hsm_pool.cli.pool.up import up_report
 
-        up_report.report_started(directory, states, start, created=created, as_json=as_json)
+        up_report.report_started(directory, states, start, disk.fields, created=created, as_json=as_json)
 
 
 @contextmanager
@@ -247,20 +252,22 @@ def _chosen_credentials(
     return {name: value for name, value in files.items() if value}
 
 
-def _create_pool(directory: Path, options: PoolOptions) -> bool:
+def _create_pool(
+    directory: Path, options: PoolOptions, disk: recover_from.Chosen = recover_from.NO_DISK
+) -> bool:
     """Create the pool. Return False if a concurrent command created it first."""
     from hsm_pool.node.provisioning import layout  # slow: it imports the X.509 library
 
-    new = pool_settings.new_pool(options, find_etcd=True)
+    new = replace(pool_settings.new_pool(options, find_etcd=True), disk_copy=disk.disk_copy)
     if new.pool_id and new.external_store:  # the id separates the pools that share a store
         fail("--tenant-id and --external-store cannot be combined", "mhsm up --help")
     try:
-        pool_start.check_disk_space(directory, pool_start.NEW_POOL_BYTES)
+        pool_start.check_disk_space(directory, pool_start.NEW_POOL_BYTES + disk.running_bytes)
         pool_id = layout.provision(directory, new)
     except pool_start.NotStarted as full:
         fail(str(full), "choose another --data-dir")
     except (pool_files.DirectoryRefused, OSError) as error:
-        if pool_files.is_pool(directory):
+        if pool_files.is_pool(directory) and not disk.disk_copy:
             return False
         if isinstance(error, OSError):
             raise
@@ -324,6 +331,7 @@ def _activate_or_unlock(
     for all partitions and returns their states. ``generated`` is None unless the caller has already started
     to generate the keys for a new pool.
     """
+    from hsm_pool.cli.common import inactive_pool
     from hsm_pool.cli.pool.up import up_report
     from hsm_pool.client.errors import PoolUnreachable
     from hsm_pool.tools.development import development_officers
@@ -336,6 +344,8 @@ def _activate_or_unlock(
         return states
     if not is_new and not development_officers.has_domain(directory):
         fail("the pool is locked, and was not activated with --activate", up_report.UNLOCK, LOCKED)
+    if is_new and pool_files.recovers_disk(directory):
+        fail(recover_from.NEEDS_OFFICERS, inactive_pool.UPLOAD_FOR_DISK, LOCKED)
     if not as_json:
         echo(f"{'activating' if is_new else 'unlocking'} the pool with generated officers", err=True)
     try:

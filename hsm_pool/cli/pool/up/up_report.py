@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from hsm_pool import __version__
 from hsm_pool.cli.common import inactive_pool
@@ -16,7 +16,7 @@ from hsm_pool.cli.security_domain.ceremony_progress import download_command
 from hsm_pool.client.connection import load_connection
 from hsm_pool.common.network import metrics_address
 from hsm_pool.data_directory import cloud_settings, node_settings
-from hsm_pool.data_directory.pool_files import node_directory
+from hsm_pool.data_directory.pool_files import node_directory, recovers_disk
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.provisioning import ports
 from mhsm.enclave.v1 import enclave_pb2
@@ -33,6 +33,7 @@ def report_started(
     directory: Path,
     states: list[PartitionState.ValueType],
     start: pool_start.PoolStart,
+    more_fields: dict[str, Any] | None = None,
     *,
     created: bool,
     as_json: bool,
@@ -54,6 +55,9 @@ def report_started(
         "LOCKED": UNLOCK,
         "STOPPED": f"the primary region is stopped\nmhsm region status{option}",
     }.get(names[0], f"mhsm status{option}")
+    awaits_recovery = names[0] == "PROVISIONED" and recovers_disk(directory)
+    if awaits_recovery:
+        next_steps = inactive_pool.UPLOAD_FOR_DISK
     if names[0] == "PROVISIONED" and start.joined:
         next_steps = inactive_pool.next_steps(next_steps)
     if connection.rest and "SERVING" in names and created:
@@ -61,7 +65,7 @@ def report_started(
         next_steps += " --proxy" if connection.gateway else ""
     one_of_three = len(here) < len(connection.partitions)
     if one_of_three:
-        next_steps = _machine_hints(names[0], start.awaited)
+        next_steps = _machine_hints("RECOVERY" if awaits_recovery else names[0], start.awaited)
         if start.member_waits_for and not start.awaited:
             next_steps = f"do not stop another machine until the failure tolerance is 1\n{next_steps}"
     what = f"partition {here[0].index}" if one_of_three else "the pool"
@@ -92,6 +96,7 @@ def report_started(
             "url": url or None,
             "rest_endpoints": rest,
             "metrics": metrics,
+            **(more_fields or {}),
             **({"grpc_endpoint": grpc_endpoint} if cloud.grpc_port else {}),
             **({"hsm_url": gateway.hsm_url, "proxy_url": gateway.proxy_url} if gateway else {}),
             **({"payment_endpoint": connection.payment.endpoint} if connection.payment else {}),
@@ -165,6 +170,7 @@ def _machine_hints(state: str, awaited: list[str]) -> str:
     with_operators = "with the operator's directory, from any machine"
     return {
         "PROVISIONED": f"activate the pool {with_operators}\nmhsm help machines",
+        "RECOVERY": f"upload the security domain {with_operators}\nmhsm help recovery",
         "LOCKED": f"unlock the pool {with_operators}\nmhsm help ceremonies",
     }.get(state, "mhsm status")
 
