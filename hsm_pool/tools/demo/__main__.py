@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import os
 import random
+import shutil
 import sys
 import time
 from collections.abc import Callable
@@ -13,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from hsm_pool.client.pool import Pool
+from hsm_pool.data_directory.pool_files import node_directory
 from hsm_pool.errors import PoolLocked
 from hsm_pool.tools.demo import files, maintenance
 from hsm_pool.tools.demo.workload import Ledger, Workload
@@ -62,7 +64,11 @@ class Demo(Scenario):
         self._report_load(workload)
         unlock_ms = self._lock_and_unlock(domain)
         lost = self._compare(workload.ledger, check_files)
-        recovery_ms = self._lose_and_recover(domain)
+        backup = self._directory / "backup"
+        self._pool.back_up(backup)
+        disk_recovery_ms = self._recover_one_disk(domain)
+        lost |= self._compare(workload.ledger, check_files)
+        recovery_ms = self._lose_and_recover(domain, backup)
         lost |= self._compare(workload.ledger, check_files)
         return {
             "ok": not lost,
@@ -73,6 +79,7 @@ class Demo(Scenario):
             **kill_figures,
             "unlock_ms": unlock_ms,
             **patch_figures,
+            "disk_recovery_ms": disk_recovery_ms,
             "recovery_ms": recovery_ms,
             "seed": self._seed,
         }
@@ -196,12 +203,30 @@ class Demo(Scenario):
         self._pool.unlock(domain)
         return _ms_since(began)
 
-    def _lose_and_recover(self, domain: Domain) -> int:
-        """Back up and destroy the pool. Return the milliseconds to recover it in a new one at its path."""
-        backup = self._directory / "backup"
-        self._pool.back_up(backup)
+    def _recover_one_disk(self, domain: Domain) -> int:
+        """Create a key after the backup, and lose two disks. Return the milliseconds to recover."""
+        digest = os.urandom(32)
+        with Pool.connect(self._pool.directory) as pool:
+            key = pool.create_key("after-backup", key_type="EC", curve="P-256")
+            signature = pool.sign(key.name, "ES256", digest)
+        survivor = self._pool.wait_for_leader()  # any other member may lag
+        self._pool.stop()
+        disk = node_directory(self._pool.directory, survivor).rename(self._directory / "last-disk")
         self._pool.destroy()
-        self.say("took a backup, then lost the pool: its processes are stopped and its disks are deleted")
+        self.say("took a backup, created one more key, then lost two of the three disks")
+        began = time.monotonic()
+        self._pool.start("--recover-from", str(disk))
+        self._pool.upload(domain)
+        with Pool.connect(self._pool.directory) as pool:
+            pool.verify(key.name, "ES256", digest, signature)
+        self.say("two officers recovered the last disk in a new pool, with the key that no backup holds")
+        shutil.rmtree(disk)
+        return _ms_since(began)
+
+    def _lose_and_recover(self, domain: Domain, backup: Path) -> int:
+        """Destroy the pool. Return the milliseconds to recover the backup in a new one at its path."""
+        self._pool.destroy()
+        self.say("lost the whole pool: its processes are stopped and its disks are deleted")
         began = time.monotonic()
         self._pool.start()
         self.say("started a new, empty pool")

@@ -80,6 +80,7 @@ class AttendedPool(LocalPool):
     def upload(self, domain: Domain) -> None:
         """Bring a lost pool's security domain into this new pool."""
         attempt = domain.file.with_name("recovery.json")
+        attempt.unlink(missing_ok=True)  # from the previous recovery
         files = ("--security-domain", str(domain.file), "--attempt-output", str(attempt))
         self.mhsm("security-domain", "upload", *files)
         self._submit_shares(domain.officers[::2], domain.file, attempt)
