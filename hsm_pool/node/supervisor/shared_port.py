@@ -72,8 +72,11 @@ class SharedPort:
 
         The partition starts listening again when it recovers.
         """
-        with suppress(OSError):  # it does not listen
-            self._sockets[partition].shutdown(socket.SHUT_RDWR)
+        listener = self._sockets[partition]
+        # If a socket that does not listen is shut down, it closes every connection that it later accepts.
+        if listener.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN):
+            with suppress(OSError):  # the partition has just shut it down
+                listener.shutdown(socket.SHUT_RDWR)
 
     def poll(self, process_ids: Sequence[int | None]) -> None:
         """Shut down the socket of any paused or dead partition whose connections have waited too long."""
