@@ -55,7 +55,7 @@ _SECTIONS: Sections = {
         Deferred("chaos", ".tools.chaos_command:chaos", "Test a program or the pool while partitions fail."),
         Deferred("kill", ".pool.pool_commands:kill", "Kill or pause a partition's processes."),
         Deferred(
-            "fault", ".testing.fault_commands:fault_group", "Inject errors into a testing pool's requests."
+            "fault", ".testing.fault_commands:fault_group", "Inject request errors, or hold a process fault."
         ),
         Deferred(
             "clock", ".testing.clock_commands:clock_group", "Move the time of a testing pool's objects."

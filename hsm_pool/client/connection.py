@@ -178,6 +178,8 @@ class Connection:
     """The measures that ``mhsm up --disable-hardening`` turned off."""
     supervisor_host: str = ""
     """The host name of the supervisor's machine or container; "" in a file that an older version wrote."""
+    can_hold_faults: bool = False
+    """False if an older version started the pool, whose supervisor restarts every killed process."""
 
     @classmethod
     def to_grpc_port(cls, endpoint: str, ca_file: Path | str) -> Connection:
@@ -325,6 +327,7 @@ def load_connection(path: Path) -> Connection:
             fabric_controller=value["fabric_controller"],
             supervisor_process_id=value["supervisor"]["process_id"],
             supervisor_host=value["supervisor"].get("host", ""),
+            can_hold_faults=value["supervisor"].get("can_hold_faults", False),
             token_issuer=value.get("token_issuer"),
             users=value.get("users", {}),
             disabled_hardening=value.get("disabled_hardening", []),

@@ -12,6 +12,7 @@ import signal
 import socket
 import sys
 import threading
+import time
 from pathlib import Path
 
 import structlog
@@ -21,6 +22,7 @@ from hsm_pool.common import settings as settings_module
 from hsm_pool.common.process import open_files
 from hsm_pool.common.settings import REST_SOCKET, PartitionSettings
 from hsm_pool.partition import start_checks
+from hsm_pool.partition.api.grpc.isolation import Isolation
 from hsm_pool.partition.api.grpc.listening import CannotListen
 from hsm_pool.partition.attestation.evidence import measurement
 from hsm_pool.partition.sandbox import confinement, hardening, system_calls
@@ -32,6 +34,10 @@ _FAILED = 70
 """Exit code after a failed start check, or an unexpected exception in a thread (EX_SOFTWARE)."""
 _NO_PORT = 69
 """Exit code when a configured port is in use (EX_UNAVAILABLE)."""
+_STOP_SIGNALS = frozenset({signal.SIGTERM, signal.SIGINT})
+_SIGNALS = _STOP_SIGNALS | {signal.SIGURG}
+"""SIGURG announces a held fault. It is ignored by default, so it cannot kill older firmware."""
+_ISOLATED_POLL_SECONDS = 0.1
 
 
 def _end_process(arguments: threading.ExceptHookArgs) -> None:
@@ -51,6 +57,15 @@ def _end_process(arguments: threading.ExceptHookArgs) -> None:
     os._exit(_FAILED)
 
 
+def _await_stop_signal(isolation: Isolation) -> int:
+    while True:
+        while isolation.update() and _STOP_SIGNALS.isdisjoint(signal.sigpending()):
+            time.sleep(_ISOLATED_POLL_SECONDS)
+        received = signal.sigwait(_SIGNALS)
+        if received in _STOP_SIGNALS:
+            return received
+
+
 def main() -> int:
     """Serve until SIGTERM or SIGINT."""
     parser = argparse.ArgumentParser(description=__doc__)
@@ -60,8 +75,8 @@ def main() -> int:
         sys.exit("partition: assertions are stripped (-O); refusing to start")
     logs.configure()
     threading.excepthook = _end_process
-    # Blocked before any thread exists, so that only sigwait below sees them.
-    signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM, signal.SIGINT})
+    # Blocked before any thread exists, so that only sigwait sees them.
+    signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
     hardening.harden_process()
     open_files.raise_limit()
     settings = settings_module.load(PartitionSettings, arguments.settings)
@@ -72,6 +87,7 @@ def main() -> int:
     except start_checks.MustRestart:
         return _FAILED
     log = structlog.get_logger().bind(partition=settings.index)
+    isolation = Isolation(settings)
     inherited = os.environ.pop(REST_SOCKET, "")
     try:
         server = PartitionServer(settings, socket.socket(fileno=int(inherited)) if inherited else None)
@@ -88,7 +104,7 @@ def main() -> int:
         incarnation=server.partition.state_directory.incarnation,
         hardening=[measure.name.lower() for measure in hardening.in_force()],
     )
-    received = signal.sigwait({signal.SIGTERM, signal.SIGINT})
+    received = _await_stop_signal(isolation)
     log.info("stopping", signal=signal.Signals(received).name)
     server.close()
     return 0

@@ -13,6 +13,7 @@ class Code(StrEnum):
     """In the order in which an operator should act. docs/guides/operating/trouble.md describes each."""
 
     # Processes and networks. Fixing these loses nothing, and can reveal newer data.
+    FAULT_HELD = "FAULT_HELD"
     PROCESS_PAUSED = "PROCESS_PAUSED"
     FILE_DAMAGED = "FILE_DAMAGED"
     CONTROLLER_SILENT = "CONTROLLER_SILENT"

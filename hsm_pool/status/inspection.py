@@ -12,6 +12,7 @@ from typing import Final
 from hsm_pool.client import region_pair
 from hsm_pool.client.connection import Connection
 from hsm_pool.client.pool import Pool
+from hsm_pool.common import held_faults
 from hsm_pool.node.files import damage
 from hsm_pool.node.process_control import partition_states, process_facts
 from hsm_pool.status import ceremonies, diagnosis, firmware, process_failures, redundancy, restores
@@ -57,6 +58,7 @@ def inspect(pool: Pool, connection: Connection, files: Files | None = None) -> R
         attended=connection.attended,
         regions=_read_regions(connection),
         files=files or read_files(connection),
+        holds=held_faults.read(Path(connection.data_directory)),
     )
     findings = diagnosis.diagnose(observed)
     return Report(observed, findings, diagnosis.find_outage(observed, findings))

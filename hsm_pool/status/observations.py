@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from hsm_pool.client import region_pair
+from hsm_pool.common.held_faults import Hold
 from hsm_pool.node.files import table
 from hsm_pool.node.files.damage import Damage
 from hsm_pool.status.findings import Effect
@@ -65,6 +66,8 @@ class Observations:
     attended: bool = False
     regions: region_pair.Status = field(default_factory=region_pair.Status)
     files: Files = field(default_factory=Files)
+    holds: Sequence[Hold] = ()
+    """Only those on this machine."""
 
     @property
     def is_one_machine(self) -> bool:

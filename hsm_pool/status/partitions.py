@@ -118,6 +118,7 @@ def _with_response(row: PartitionStatus, response: pool_pb2.GetPartitionStatusRe
         clock_disputed=response.clock_disputed,
         strict_rules=list(response.strict_rules),
         testing=response.testing,
+        isolated=response.isolated,
         clock_offset_seconds=response.clock_offset_seconds,
         active_faults=response.active_faults,
         hardening=_measures(response.hardening),

@@ -71,6 +71,7 @@ class PartitionStatus:
     clock_disputed: bool | None = None
     store_alarm: bool | None = None
     audit_unwritable: bool | None = None
+    isolated: bool | None = None
 
     @property
     def is_here(self) -> bool:

@@ -1,4 +1,4 @@
-"""Starts a Managed HSM pool for a test suite, and lets tests kill, pause or disconnect its partitions."""
+"""Starts a Managed HSM pool for a test suite, and lets tests kill, pause or isolate its partitions."""
 
 from __future__ import annotations
 
@@ -19,8 +19,9 @@ from hsm_pool import limits
 from hsm_pool.client import tokens
 from hsm_pool.client.azure import azure_environment
 from hsm_pool.client.command_failures import ETCD_UNUSABLE, error_lines, reason_in
-from hsm_pool.client.connection import Connection, RestConnection, load_connection
+from hsm_pool.client.connection import Connection, NoConnection, RestConnection, load_connection
 from hsm_pool.client.pool import Pool
+from hsm_pool.common import held_faults
 from hsm_pool.common.azure import azure_hosts
 from hsm_pool.common.process import interpreter
 from hsm_pool.data_directory import development_client
@@ -271,7 +272,7 @@ class ProxiedManagedHSM(ManagedHSM):
 
 
 class Chaos:
-    """Kills, pauses or disconnects one of the pool's three partitions, while the other two keep serving."""
+    """Injects faults into the pool's processes."""
 
     def __init__(self, pool: ManagedHSM, note: Callable[[str], None] = print) -> None:
         from hsm_pool.tools.harness.local_pool import LocalPool
@@ -280,8 +281,52 @@ class Chaos:
         self._stopped: list[tuple[int, int]] = []
         self._note = note
 
+    @contextmanager
+    def hold(self, fault: str, partition: int | Sequence[int] | None = None) -> Iterator[tuple[int, ...]]:
+        """Keep a fault in effect while the ``with`` block runs. Blocks can be nested.
+
+        The block begins when the effect is observed. The end of the last block waits for a healthy pool.
+
+        Args:
+            fault: A kill, pause or drain fault of ``mhsm chaos --list``, or ``isolate-partition``.
+            partition: The partition to affect, or two for ``kill-two-partitions``. By default, the first.
+
+        Yields:
+            The affected partitions, such as that of the store's leader.
+
+        Raises:
+            AssertionError: The fault ended before the block did.
+            ValueError: An argument is invalid.
+            RuntimeError: The pool's state does not allow the fault, or its release.
+            TimeoutError: The pool did not recover. The message says what it needs.
+        """
+        from hsm_pool.tools.chaos.holding import holding
+        from hsm_pool.tools.chaos.recovery import await_recovery
+        from hsm_pool.tools.chaos.under_test import PoolUnderTest
+
+        pool = PoolUnderTest(self._pool.directory)
+        if partition is None:
+            partition = ()
+        elif not isinstance(partition, Sequence):
+            partition = (partition,)
+
+        def recover() -> None:
+            if not self._stopped and not held_faults.read(pool.directory):
+                await_recovery(pool, _HEALED_SECONDS)
+
+        held = None
+        try:
+            with holding(pool, fault, partition) as held:
+                yield held.nodes
+        except Exception:
+            if held:
+                with suppress(TimeoutError, NoConnection):  # do not hide the test's own error
+                    recover()
+            raise
+        recover()
+
     def kill(self, partition: int) -> None:
-        """Kill a partition (SIGKILL). It restarts automatically."""
+        """Kill a partition (SIGKILL). It restarts within seconds; :meth:`hold` keeps it dead."""
         self._signal(partition, "partition", signal.SIGKILL)
 
     def pause(self, partition: int) -> None:
@@ -289,7 +334,7 @@ class Chaos:
         self._stop(partition, "partition")
 
     def cut_off(self, partition: int) -> None:
-        """Suspend a partition and its etcd member, as if their machine's network cable were unplugged."""
+        """Suspend a partition and its etcd member until :meth:`heal`. Clients get no response from it."""
         self._stop(partition, "partition", "store_member")
 
     def _signal(self, partition: int, part: str, number: signal.Signals) -> int | None:
@@ -335,13 +380,18 @@ class Chaos:
     """The former name of :meth:`inject_faults`."""
 
     def heal(self) -> None:
-        """Resume all suspended processes, and wait until all three partitions are serving.
+        """Resume suspended processes, release all held faults, and wait until all partitions are serving.
 
         Raises:
             TimeoutError: The partitions are not all serving within 60 seconds.
         """
         self._pool.resume(self._stopped)
         self._stopped.clear()
+        if held_faults.read(self._pool.directory):
+            from hsm_pool.tools.chaos.faults import holds
+            from hsm_pool.tools.chaos.under_test import PoolUnderTest
+
+            holds.end(PoolUnderTest(self._pool.directory))
         self._pool.wait_until_healthy(_HEALED_SECONDS)
 
 

@@ -20,6 +20,8 @@ SYSTEMS: Final = {
     "down": _LINUX,
     "pools": _LINUX,
     "kill": _LINUX,
+    "fault hold": _LINUX,
+    "fault release": _LINUX,
     "fabric": _LINUX,
     "firmware release": _LINUX,
     "region": _LINUX,

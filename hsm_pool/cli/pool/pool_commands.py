@@ -11,10 +11,14 @@ from hsm_pool.cli.common.exit_codes import UNREACHABLE, fail
 from hsm_pool.cli.common.options import directory_options
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.suggestions import given_data_directory
+from hsm_pool.cli.common.terminal import echo
 from hsm_pool.client.connection import NoConnection, load_running
 from hsm_pool.client.waiting import wait_until
+from hsm_pool.common import held_faults
 from hsm_pool.data_directory.pool_files import DirectoryRefused, local_nodes, pool_settings
+from hsm_pool.errors import MHSMError
 from hsm_pool.limits import PARTITIONS
+from hsm_pool.node.files.table import nested_pools
 from hsm_pool.node.process_control.process_facts import (
     local_supervisor,
     shared_process_ids,
@@ -52,6 +56,8 @@ def down(data_dir: Path, as_json: bool) -> None:
         from hsm_pool.cli.pool import cloud_options
 
         cloud_options.refuse_hosted(directory)
+    for pool in (directory, *nested_pools(directory)):
+        _release_faults(pool)
     if process_id is not None:
         signal_own(process_id, signal.SIGTERM, directory)
         # mhsm up may start the next supervisor at once.
@@ -67,6 +73,21 @@ def down(data_dir: Path, as_json: bool) -> None:
         if process_id is not None
         else "to stop another pool, find its directory and pass it as --data-dir\nmhsm pools",
     )
+
+
+def _release_faults(directory: Path) -> None:
+    """A paused process would not stop, and a drain would outlast the restart."""
+    if not held_faults.read(directory):
+        return
+    from hsm_pool.tools.chaos.faults import holds
+    from hsm_pool.tools.chaos.under_test import PoolUnderTest
+
+    try:
+        if local_supervisor(directory) is None:
+            held_faults.forget_ended(directory)  # releasing kill-pool would start the pool
+        holds.end(PoolUnderTest(directory))
+    except (holds.HoldFailed, NoConnection, MHSMError, OSError) as error:
+        echo(f"mhsm: warning: {error}; run mhsm fault release after the next start", err=True)
 
 
 def _describe_local_processes(directory: Path) -> str:
@@ -99,6 +120,8 @@ def _describe_local_processes(directory: Path) -> str:
 @directory_options
 def kill(partition: int, what: str, signal_name: str, data_dir: Path, as_json: bool) -> None:
     """Send a signal to a partition's processes, for chaos testing. Killed processes are restarted.
+
+    A killed process is back within seconds; "mhsm fault hold" keeps it dead.
 
     Only processes started by this pool's supervisor and node agents are signaled. Killing the supervisor
     stops all of them until the next "mhsm up".

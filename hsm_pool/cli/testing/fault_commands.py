@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Literal
 
 import click
 
-from hsm_pool.cli.common.lazy import LazyGroup
+from hsm_pool.cli.common.lazy import Deferred, LazyGroup
 from hsm_pool.cli.common.options import CommonOptions, as_administrator, request_id_option
 from hsm_pool.cli.common.output import format_count
 from hsm_pool.cli.common.terminal import echo
@@ -21,9 +21,28 @@ _RESETS = (None, "before", "after")
 """Names of the values of mhsm.testing.v1.ConnectionReset."""
 
 
-@click.group("fault", cls=LazyGroup)
+@click.group(
+    "fault",
+    cls=LazyGroup,
+    sections={
+        "Requests": ["add list clear"],
+        "Processes": [
+            Deferred(
+                "hold",
+                ".pool.hold_commands:hold",
+                "Keep a process dead or paused, or a partition drained or isolated.",
+            ),
+            Deferred(
+                "release", ".pool.hold_commands:release", "Release held faults, and wait for a healthy pool."
+            ),
+        ],
+    },
+)
 def fault_group() -> None:
-    """Inject errors and latency into requests. Requires a pool created with --testing."""
+    """Inject errors into requests, or hold a fault of the pool's processes.
+
+    The commands add, list and clear concern requests, and require a pool created with --testing.
+    """
 
 
 @fault_group.command("add")

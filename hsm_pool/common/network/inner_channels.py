@@ -12,11 +12,15 @@ from typing import TYPE_CHECKING
 
 import grpc
 
+from hsm_pool.common.network.channel_switch import ChannelSwitch
+
 if TYPE_CHECKING:
     from hsm_pool.common.settings import Identity, PartitionSettings
 
 DIRECT = ("grpc.enable_http_proxy", 0)
 """The channel option that disables proxies."""
+SWITCH = ChannelSwitch()
+"""Cuts all inner channels of this process. Only a testing pool's partition enables it."""
 
 
 def credentials(identity: Identity) -> grpc.ChannelCredentials:
@@ -30,7 +34,7 @@ def credentials(identity: Identity) -> grpc.ChannelCredentials:
 def open_channel(
     endpoint: str, tls: grpc.ChannelCredentials, options: Sequence[tuple[str, int]] = ()
 ) -> grpc.Channel:
-    return grpc.secure_channel(endpoint, tls, options=(*options, DIRECT))
+    return SWITCH.attach(grpc.secure_channel(endpoint, tls, options=(*options, DIRECT)))
 
 
 def open_peers(settings: PartitionSettings, options: Sequence[tuple[str, int]]) -> dict[int, grpc.Channel]:

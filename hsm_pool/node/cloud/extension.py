@@ -18,6 +18,7 @@ from hsm_pool.cloud.resource_manager import state
 from hsm_pool.cloud.routing.routes import HsmRoute, RegionRoute
 from hsm_pool.common.files import spare_files
 from hsm_pool.common.files.atomic_write import write_atomically
+from hsm_pool.common.held_faults import must_stay_dead
 from hsm_pool.common.process import interpreter
 from hsm_pool.data_directory import nested_pools
 from hsm_pool.node.cloud.hosted_pools import (
@@ -189,7 +190,12 @@ class Extension:
         command += [f"--extension={endpoint}" for endpoint in ports.client_endpoints(files.extension)]
         if user:
             users.chown_tree(files.link, user.user_id)
-        return Child("link", command, files.extension, BACKOFF_SECONDS, run_as=user)
+        return Child(
+            "link", command, files.extension, BACKOFF_SECONDS, run_as=user, is_held=self._is_link_held
+        )
+
+    def _is_link_held(self) -> bool:
+        return any(must_stay_dead(pool, "link") for pool in (self._files.primary, self._files.extension))
 
     def _drain(self, route: RegionRoute) -> RegionRoute:
         """Begin the deletion once the extension's changes have arrived, or it is lost or broken."""

@@ -14,6 +14,7 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Final, Literal, NamedTuple
 
+from hsm_pool.common import held_faults
 from hsm_pool.common.azure import shared_files
 from hsm_pool.common.files import spare_files
 from hsm_pool.data_directory import node_settings
@@ -287,7 +288,7 @@ KINDS: Final = (
             *(f"{RECORDS}/*", "token-issuer/blob-accounts/*"),
             # Markers, whose absence is a valid state.
             *("region-*", "link-*", "policy/region-leaving", "token-issuer/backed-up"),
-            *("last-hsm-purge", "audit-view-start"),
+            *("last-hsm-purge", "audit-view-start", held_faults.FILE),
         ),
     ),
 )

@@ -18,6 +18,7 @@ from pathlib import Path
 
 from hsm_pool.common import logs
 from hsm_pool.common.files.atomic_write import write_atomically
+from hsm_pool.common.held_faults import must_stay_dead
 from hsm_pool.common.process import interpreter, process_environment
 from hsm_pool.common.settings import REST_SOCKET, NodeSettings, StoreMemberSettings
 from hsm_pool.errors import FirmwareRefused
@@ -135,6 +136,7 @@ def run(
         run_as=users.partition_runs_as if users else None,
         rest_socket=int(inherited) if inherited else None,
         idle_fork=idle_fork,
+        is_held=partial(_is_held, settings, "partition"),
     )
     children = [partition]
     member: Child | None = None
@@ -143,7 +145,14 @@ def run(
         admission.apply(settings, admitted, users)
     member_runs_as = users.member_runs_as if users else None
     if settings.store_member:
-        member = Child("store", (), logs, _STORE_BACKOFF_SECONDS, run_as=member_runs_as)
+        member = Child(
+            "store",
+            (),
+            logs,
+            _STORE_BACKOFF_SECONDS,
+            run_as=member_runs_as,
+            is_held=partial(_is_held, settings, "store_member"),
+        )
         children.insert(0, member)
         _prepare_store(settings.store_member, users)  # until then, the agent cannot see the member's log
     disk = StoreDisk(settings, admitted.number, users.store_member if users else None)
@@ -203,6 +212,10 @@ def run(
     disk.follow_log()
     disk.close()
     notices.close()
+
+
+def _is_held(settings: NodeSettings, part: str) -> bool:
+    return must_stay_dead(Path(settings.data_directory).parent.parent, part, settings.index)
 
 
 def _announce_exit(settings: NodeSettings, notices: ExitNotices) -> None:

@@ -36,6 +36,7 @@ _LOG_BYTES_MAX = 16 * 1024 * 1024
 """Logs are rotated because a process may run for a year, and any caller can make it write log lines."""
 _STABLE_SECONDS = 10.0
 _STOP_CHECK_SECONDS = 0.05
+_HELD_CHECK_SECONDS = 0.2
 _DOUBLINGS_MAX = 16
 """Caps the backoff exponent, which would otherwise overflow a float."""
 _IF_PARENT_IS = '[ "$PPID" = "$0" ] && exec "$@"'
@@ -153,6 +154,7 @@ class Child:
         descriptors: Other open files that it inherits.
         variables: Additions to its minimal environment.
         idle_fork: A fork to use instead of a new interpreter, for the first start only.
+        is_held: Returns whether a held fault keeps the process from starting.
     """
 
     name: str
@@ -165,6 +167,7 @@ class Child:
     descriptors: tuple[int, ...] = ()
     variables: Mapping[str, str] = field(default_factory=dict)
     idle_fork: IdleFork | None = None
+    is_held: Callable[[], bool] = lambda: False
     process: subprocess.Popen[bytes] | IdleFork | None = None
     started_at: float = 0.0
     failures: int = 0
@@ -253,12 +256,19 @@ class Child:
 
     def _schedule_restart(self) -> None:
         now = time.monotonic()
-        self.failures = 0 if now - self.started_at > _STABLE_SECONDS else self.failures + 1
+        has_failed = now - self.started_at <= _STABLE_SECONDS and not self.is_held()
+        self.failures = self.failures + 1 if has_failed else 0
         first, last = self.backoff_seconds
         self.start_at = now + min(last, first * 2 ** min(_DOUBLINGS_MAX, max(0, self.failures - 1)))
 
     def due(self) -> bool:
-        return self.start_at is not None and time.monotonic() >= self.start_at
+        """Return whether to start the process now. The start of a held process is postponed."""
+        if self.start_at is None or time.monotonic() < self.start_at:
+            return False
+        if self.is_held():
+            self.start_at = time.monotonic() + _HELD_CHECK_SECONDS
+            return False
+        return True
 
     def settle(self) -> bool:
         """Reset the failure count if the process has run long enough. Return whether it was reset."""

@@ -21,7 +21,7 @@ from pathlib import Path
 from hsm_pool.client import region_files
 from hsm_pool.client.connection import SUPERVISOR_LOCK
 from hsm_pool.client.waiting import attempts
-from hsm_pool.common import logs
+from hsm_pool.common import held_faults, logs
 from hsm_pool.common.files.atomic_write import remove_durably
 from hsm_pool.data_directory.pool_files import DirectoryRefused, record_version
 from hsm_pool.node.files import inventory
@@ -54,6 +54,7 @@ class Supervisor:
 
     def start(self, idle_forks: Sequence[IdleFork], *, delay_controller: bool) -> None:
         record_version(self._directory)
+        held_faults.forget_ended(self._directory)
         self._files.update_policy_directory()
         self._processes.start(idle_forks)
         inventory.record(self._directory)

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from hsm_pool.common import logs
+from hsm_pool.common.held_faults import must_stay_dead
 from hsm_pool.common.process import interpreter
 from hsm_pool.data_directory import node_settings
 from hsm_pool.data_directory.pool_files import node_directory
@@ -32,6 +35,7 @@ def create_agent(pool: PreparedPool, index: int) -> AgentProcess:
         pipe_output=True,
         run_as=users.agent_runs_as if users else None,
         rest_socket=pool.shared_port.descriptor(index) if pool.shared_port else None,
+        is_held=partial(must_stay_dead, pool.directory, "node_agent", index),
     )
     return AgentProcess(index, node, child)
 
@@ -51,7 +55,13 @@ def create_controller(pool: PreparedPool) -> ControllerProcess | None:
         why = str(reason)
         _log.warning("the controller has no sandbox", reason=why)
     child = Child(
-        "fabric-controller", command, directory, _BACKOFF_SECONDS, pipe_output=not why, run_as=run_as
+        "fabric-controller",
+        command,
+        directory,
+        _BACKOFF_SECONDS,
+        pipe_output=not why,
+        run_as=run_as,
+        is_held=partial(must_stay_dead, pool.directory, "fabric_controller"),
     )
     return ControllerProcess(child, why, resolves_names=len(pool.indexes) == 1)
 
@@ -76,7 +86,13 @@ def create_cloud_process(pool: PreparedPool) -> Child | None:
         command += [f"--first-pool={first_pool}", f"--hsm-name={pool.cloud_settings.hsm_name}"]
     run_as = RunAs(pool.users.token_issuer) if pool.users else None
     return Child(
-        "token-issuer", command, file.parent, _BACKOFF_SECONDS, run_as=run_as, variables=pool.issuer.variables
+        "token-issuer",
+        command,
+        file.parent,
+        _BACKOFF_SECONDS,
+        run_as=run_as,
+        variables=pool.issuer.variables,
+        is_held=partial(must_stay_dead, pool.directory, "token_issuer"),
     )
 
 

@@ -11,6 +11,7 @@ from contextlib import suppress
 from hsm_pool import limits
 from hsm_pool.client.waiting import wait_until
 from hsm_pool.common import logs
+from hsm_pool.common.held_faults import must_stay_dead
 from hsm_pool.node.etcd import store_member
 from hsm_pool.node.files import damage
 from hsm_pool.node.forking.idle_forks import IdleFork
@@ -94,7 +95,14 @@ class PoolProcesses:
                 reported = True
         if shared_port:
             shared_port.poll([agent.report.process_ids.get("partition") for agent in self.agents])
+            for agent in filter(self._partition_stays_dead, self.agents):
+                shared_port.stop_listening(agent.index)  # its connections would wait in vain for a restart
         return reported
+
+    def _partition_stays_dead(self, agent: AgentProcess) -> bool:
+        if agent.report.process_ids.get("partition"):
+            return False
+        return agent.child.is_held() or must_stay_dead(self._pool.directory, "partition", agent.index)
 
     def stop(self) -> None:
         children = self._children()

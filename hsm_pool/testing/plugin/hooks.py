@@ -292,7 +292,7 @@ def mhsm_regions(_mhsm_pool: Session, request: pytest.FixtureRequest) -> Iterato
 
 @pytest.fixture
 def managed_hsm_chaos(_mhsm_pool: Session, request: pytest.FixtureRequest) -> Iterator[Chaos]:
-    """Lets a test kill, pause or disconnect partitions of the ``managed_hsm`` pool.
+    """Lets a test kill, pause, drain or isolate partitions of the ``managed_hsm`` pool.
 
     The pool is returned to a healthy state after the test.
     """

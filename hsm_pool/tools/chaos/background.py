@@ -18,7 +18,7 @@ from hsm_pool.tools.chaos.faults import FAULTS
 from hsm_pool.tools.chaos.gate import Gate
 from hsm_pool.tools.chaos.injector import FaultInjector
 from hsm_pool.tools.chaos.lost_writes import LostWrites
-from hsm_pool.tools.chaos.plan import DEFAULT_FAULTS, Plan, PlanRefused
+from hsm_pool.tools.chaos.plan import DEFAULT_FAULTS, Plan, PlanRefused, require_no_held_fault
 from hsm_pool.tools.chaos.result import FaultRecord, never_observed
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
 
@@ -38,6 +38,7 @@ def inject_faults(
     ``note`` receives lines that say what the block proved, and what was not checked.
     """
     plan = Plan(faults=tuple(faults) or DEFAULT_FAULTS, every_seconds=every_seconds)
+    require_no_held_fault(directory)
     pool, stop = PoolUnderTest(directory), threading.Event()
     for name in plan.named_faults():
         if why := FAULTS[name].missing(pool):

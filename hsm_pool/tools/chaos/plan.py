@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
+from hsm_pool.common import held_faults
 from hsm_pool.tools.chaos.faults import FAULTS
 from hsm_pool.tools.chaos.faults.classes import CLASS_OF, DISK_LOSSES
 from hsm_pool.tools.chaos.faults.regions import REGIONS
@@ -34,6 +35,8 @@ DEFAULT_FAULTS: Final = (
 OVERLAP_WORKLOADS: Final = (*DEFAULT_WORKLOADS, "dates")
 _OVERLAP_FAULTS: Final = ("power-off-all", "lost-host", "drain-partition")
 """``all`` includes these only with ``overlap``, so that a seed reproduces an earlier release's faults."""
+_ONLY_BY_NAME: Final = ("isolate-partition",)
+"""``all`` never includes these, for the same reason."""
 REGION_FAULTS: Final = tuple(fault.name for fault in REGIONS)
 
 ALL: Final = "all"
@@ -142,8 +145,8 @@ class Plan:
         if self.faults != (ALL,):
             return self.faults
         if self.overlap:
-            return tuple(CLASS_OF)
-        return tuple(name for name in FAULTS if name not in _OVERLAP_FAULTS)
+            return tuple(name for name in CLASS_OF if name not in _ONLY_BY_NAME)
+        return tuple(name for name in FAULTS if name not in (*_OVERLAP_FAULTS, *_ONLY_BY_NAME))
 
     def pool_options(self) -> list[str]:
         """Return the options that are passed to ``mhsm up``."""
@@ -182,6 +185,11 @@ class Plan:
         numbers = [f"--time={self.seconds:g}", f"--every={self.every_seconds:g}", f"--rate={self.rate:g}"]
         numbers += [f"--idle={self.idle_seconds:g}"] if self.idle_seconds else []
         return shlex.join(["mhsm", "chaos", *names, *numbers, f"--seed={self.seed}"])
+
+
+def require_no_held_fault(directory: Path) -> None:
+    if held := held_faults.read(directory):
+        raise PlanRefused(f"{held[0]} is held, but the pool must recover after each fault; release it first")
 
 
 def _check_names(kind: str, names: tuple[str, ...], known: Collection[str]) -> None:

@@ -35,7 +35,7 @@ from hsm_pool.tools.chaos.observations import GAP_KINDS, Findings, Observations
 from hsm_pool.tools.chaos.on_hosts import pool_on_hosts
 from hsm_pool.tools.chaos.overlap import OverlapInjector, class_pairs
 from hsm_pool.tools.chaos.own_disk import OwnDisk
-from hsm_pool.tools.chaos.plan import ALL, REGION_FAULTS, Plan, PlanRefused
+from hsm_pool.tools.chaos.plan import ALL, REGION_FAULTS, Plan, PlanRefused, require_no_held_fault
 from hsm_pool.tools.chaos.result import Arrivals, FaultRecord, Result, overlapping_pairs
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
 from hsm_pool.tools.chaos.watch import Watch, partition_memory_mib
@@ -87,6 +87,8 @@ def run(
     plan = plan or Plan()
     if pool and (plan.pool_options() or plan.hosts):
         raise PlanRefused("--name, --seed-file and --hosts need a temporary pool, so omit --data-dir")
+    if pool:
+        require_no_held_fault(pool)
     with ExitStack() as stack:
         target = PoolUnderTest(pool) if pool else stack.enter_context(_temporary_pool(plan, say))
         result = _Run(plan, target, say, pool).result(output)
@@ -117,8 +119,8 @@ def _temporary_pool(plan: Plan, say: Say) -> Iterator[PoolUnderTest]:
         data = directory / "data"
         pool = PoolUnderTest(data)
         options = plan.pool_options()
-        if plan.needs_regions:
-            options.append("--testing")  # for the lag
+        if plan.needs_regions or "isolate-partition" in plan.faults:  # a region needs it for the lag
+            options.append("--testing")
         try:
             with moved_clock(directory / CLOCK_DIRECTORY), cleanup_process(Path(temporary), data):
                 began = time.monotonic()

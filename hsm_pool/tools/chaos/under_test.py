@@ -4,17 +4,24 @@ from __future__ import annotations
 
 import contextlib
 import signal
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Final, TypeVar
 
 from hsm_pool.client.errors import CallIndefinite, PoolUnreachable
-from hsm_pool.client.region_files import condition
+from hsm_pool.client.region_files import RegionFiles, condition
 from hsm_pool.client.region_pair import RegionPair, region_directories
 from hsm_pool.client.waiting import attempts
 from hsm_pool.errors import AvailabilityError
-from hsm_pool.node.process_control.process_facts import local_supervisor, signal_descendant
+from hsm_pool.node.process_control.process_facts import (
+    local_supervisor,
+    process_files,
+    shared_process_ids,
+    signal_descendant,
+    signal_own,
+)
 from hsm_pool.tools.harness.local_pool import (
+    PARTS,
     RECOVERY_SECONDS,
     LocalPool,
     RecoveryTimeout,
@@ -53,9 +60,33 @@ class PoolUnderTest(LocalPool):
                 regions.append(other)
         return regions
 
-    def repair(self, *commands: Sequence[str]) -> None:
+    def region_files(self) -> RegionFiles:
+        _, extension = region_directories(self.directory).values()
+        return RegionFiles(extension.parents[1], extension.name)
+
+    def _find_process(self, index: int, part: str) -> int | None:
+        """``part`` may also name a process that the nodes share, or the ``link`` between the regions."""
+        if part in PARTS:
+            return super()._find_process(index, part)
+        if part == "link" and len(region_directories(self.directory)) > 1:
+            files = self.region_files()
+            arguments = f"link_process\0--first-pool={files.first_pool}\0--name={files.hsm_name}\0".lower()
+            for process_id, command in process_files("cmdline").items():
+                if arguments in command.decode(errors="replace").lower():
+                    return process_id
+        return shared_process_ids(self.connection).get(part)
+
+    def send_signal(self, index: int, part: str, number: signal.Signals) -> int | None:
+        if part != "link":
+            return super().send_signal(index, part, number)
+        process_id = self._find_process(index, part)
+        if process_id and signal_own(process_id, number, self.region_files().first_pool):  # its parent
+            return process_id
+        return None
+
+    def repair(self, *commands: Sequence[str], seconds: float = RECOVERY_SECONDS) -> None:
         """Run ``mhsm-fabric`` commands repeatedly until the last one succeeds, or raise RuntimeError."""
-        for _ in attempts(RECOVERY_SECONDS, _RETRY_SECONDS):
+        for _ in attempts(seconds, _RETRY_SECONDS):
             done = [self.fabric(*command) for command in commands][-1]
             if done.returncode == 0:
                 return
@@ -79,10 +110,12 @@ class PoolUnderTest(LocalPool):
 
     def acting_leader(self) -> int:
         """Return the index of an etcd member that considers itself the leader, or 0 if none does."""
+        return next(self.acting_leaders(), 0)
+
+    def acting_leaders(self) -> Iterator[int]:
         for index, status in enumerate(self._store_statuses()):
             if status and status.leader == status.header.member_id:
-                return index
-        return 0
+                yield index
 
     def wait_for_all_regions(self) -> None:
         """Wait until each region is healthy, and has the changes that the other one has made so far.

@@ -85,7 +85,7 @@ class LocalPool:
         """
         if index not in range(-len(PARTITIONS), len(PARTITIONS)):  # released programs may count from the end
             raise ValueError(f"partition must be 0, 1 or 2, got {index!r}")
-        return self.signal_on_node(index, self.connection.partitions[index].process_ids.get(part), number)
+        return self.signal_on_node(index, self._find_process(index, part), number)
 
     def signal_on_node(self, _index: int, process_id: int | None, number: signal.Signals, /) -> int | None:
         """Signal the process that has ``process_id`` on a node's machine.
@@ -117,6 +117,10 @@ class LocalPool:
 
     def process_id(self, index: int, part: str) -> int | None:
         """Return the PID of one of a node's processes as the calling process sees it."""
+        return self._find_process(index, part)
+
+    def _find_process(self, index: int, part: str) -> int | None:
+        """Return a process's PID on its own machine."""
         return self.connection.partitions[index].process_ids.get(part)
 
     def all_processes_run(self) -> bool:
@@ -162,7 +166,8 @@ class LocalPool:
     def status(self, index: int) -> pool_pb2.GetPartitionStatusResponse | None:
         """Return a partition's status over a new connection, or None if it does not respond."""
         try:
-            with self.client("administrator", partition=index, timeout_seconds=_STATUS_SECONDS) as client:
+            name = self.connection.observer
+            with self.client(name, partition=index, timeout_seconds=_STATUS_SECONDS) as client:
                 return status_of(client, index)
         except NoConnection:
             return None
@@ -245,10 +250,12 @@ def serves(status: pool_pb2.GetPartitionStatusResponse | None) -> bool:
 
 
 def _process_ids(connection: Connection) -> Iterator[int | None]:
-    """Yield the PID of each of a pool's processes, or None for one that is down."""
+    """Yield the PID of each of a pool's processes on this machine, or None for one that is down."""
     yield connection.supervisor_process_id
-    yield connection.fabric_controller.get("process_id")
+    if connection.partitions[0].is_here:
+        yield connection.fabric_controller.get("process_id")
     if connection.token_issuer and "process_id" in connection.token_issuer:
         yield connection.token_issuer["process_id"]
     for entry in connection.partitions:
-        yield from map(entry.process_ids.get, PARTS)
+        if entry.is_here:
+            yield from map(entry.process_ids.get, PARTS)

@@ -24,11 +24,13 @@ from hsm_pool.client.builders import testing_calls
 from hsm_pool.client.connection import Connection, NoConnection, load_running
 from hsm_pool.client.pool import Pool
 from hsm_pool.cloud.client import CloudClient
+from hsm_pool.common import held_faults
 from hsm_pool.common.audit.audit_record import AuditRecord
 from hsm_pool.common.audit.audited_operations import Effect
 from hsm_pool.common.files.atomic_write import write_atomically
 from hsm_pool.data_directory import development_client
 from hsm_pool.errors import MHSMError
+from hsm_pool.node.files.table import nested_pools
 from hsm_pool.node.process_control.process_facts import process_files, suspended_process_id
 from hsm_pool.tools.harness import pending_writes
 from hsm_pool.tools.reuse.slots import Slot
@@ -144,7 +146,10 @@ def _check_services(directory: Path) -> None:
 
 
 def _check_processes(directory: Path) -> None:
-    """Reject a pool that has a suspended process, or whose variables another program still has."""
+    """Reject a pool that has a held fault or a suspended process, or whose variables are still in use."""
+    for pool in (directory, *nested_pools(directory)):
+        if held := held_faults.read(pool):
+            raise _NotReusable(f"{held[0]} is held in the idle pool")
     if suspended := suspended_process_id(directory):
         raise _NotReusable(f"process {suspended} of the idle pool is suspended")
     commands, variables = map(process_files, ("cmdline", "environ"))

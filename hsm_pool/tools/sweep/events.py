@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-import signal
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -16,9 +15,8 @@ from hsm_pool.client import tokens
 from hsm_pool.client.builders.testing_calls import FaultFields
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import AccessError, MHSMError, RotationPolicyMissing
-from hsm_pool.tools.chaos.faults import FAULTS
+from hsm_pool.tools.chaos.faults import FAULTS, holds
 from hsm_pool.tools.chaos.faults.fault import ActiveFault, not_injected
-from hsm_pool.tools.chaos.faults.signals import signal_victims
 from hsm_pool.tools.chaos.plan import ALL, PlanRefused
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
 from hsm_pool.tools.chaos.workloads.workload import is_rejection
@@ -74,15 +72,8 @@ def _expire_tokens(subject: Subject) -> ActiveFault:
     return ActiveFault("the service's tokens", restore, was_observed=lambda: True)
 
 
-def _kill(index: int, subject: Subject) -> ActiveFault:
-    # The paused agent cannot restart its partition.
-    agent = signal_victims(subject.pool, [(index, "node_agent")], signal.SIGSTOP)
-    killed = signal_victims(subject.pool, [(index, "partition")], signal.SIGKILL)
-    return ActiveFault(killed.victims, agent.revert, was_observed=killed.was_observed)
-
-
-def _pause(index: int, subject: Subject) -> ActiveFault:
-    return signal_victims(subject.pool, [(index, "partition")], signal.SIGSTOP)
+def _hold(name: str, index: int, subject: Subject) -> ActiveFault:
+    return holds.inject(subject.pool, FAULTS[name], index)
 
 
 def _patch(subject: Subject) -> ActiveFault:
@@ -177,10 +168,10 @@ _EVENTS: Final = (
             f"{verb}-partition-{index}",
             f"partition {index} is {participle}, and stays out",
             Requirement.FAIL_OVER,
-            partial(inject, index),
+            partial(_hold, f"{verb}-partition", index),
             _OUT_SECONDS,
         )
-        for verb, participle, inject in (("kill", "killed", _kill), ("pause", "paused", _pause))
+        for verb, participle in (("kill", "killed"), ("pause", "paused"))
         for index in PARTITIONS
     ),
     Event("patch", "new firmware is installed on each partition in turn", Requirement.FAIL_OVER, _patch),

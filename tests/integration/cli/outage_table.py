@@ -185,7 +185,7 @@ NOT_RUN = {
         "mhsm firmware": "new-repository, build, publish, list, renew, renew-root",
         "mhsm payment": "component create",
     },
-    "injects its own faults": {"mhsm": "demo, rehearse, chaos"},
+    "injects its own faults": {"mhsm": "demo, rehearse, chaos, fault hold, fault release"},
     "serves until it is stopped": {
         "mhsm": "console, pytest-server, pkcs11 serve, pkcs11 stdio",
         "mhsm-fabric": "serve",

@@ -94,6 +94,11 @@ def chaos(name, site, rng):
     assert active.was_observed(), active.victims
 
 
+def hold_fault(site, rng):
+    index = rng.choice(ALL)
+    site.run(f"mhsm fault hold kill-partition --partition {index} --data-dir {site.directory(index)}")
+
+
 def fail_writes(site, rng):
     """Only the partition's own user is sure to be allowed to change its limits."""
     index = rng.choice(ALL)
@@ -514,6 +519,7 @@ _STATES = (
     _fault("pause-supervisor", "PROCESS_PAUSED", Stage.PAUSE),
     _fault("pause-issuer", "PROCESS_PAUSED", Stage.PAUSE),
     _fault("pause-controller", "PROCESS_PAUSED CONTROLLER_SILENT", Stage.PAUSE),
+    State("held-fault", hold_fault, "FAULT_HELD"),
     State("two-members-paused", pause_two_members, "PROCESS_PAUSED NOT_SERVING", Stage.PAUSE),
     State("partition-of-paused-agent-killed", kill_partition_of_paused_agent, "PROCESS_PAUSED", Stage.PAUSE),
     State("one-machine-off", partial(switch_off, 1), "PARTITION_UNREACHABLE", Stage.POWER, **_THREE),

@@ -12,6 +12,7 @@ import pytest
 
 from hsm_pool.client.region_pair import Status
 from hsm_pool.common.health.member_health import MemberHealth
+from hsm_pool.common.held_faults import Action, Hold
 from hsm_pool.node.files import table
 from hsm_pool.node.files.damage import Damage
 from hsm_pool.status.diagnosis import diagnose, find_outage
@@ -71,7 +72,9 @@ def damaged(name):
 DISPUTED = {"clock_unconfirmed": True, "clock_disputed": True}
 ALARM = {"fresh": False, "store_alarm": True, "store_full": True}
 WAIT = "mhsm status --watch"
+HELD = [Hold("1", "pause-partition", Action.PAUSE, (0,), ("partition",))]
 CASES = {
+    Code.FAULT_HELD: (observe("paused", holds=HELD), "mhsm fault release"),
     Code.PROCESS_PAUSED: (observe("paused"), "mhsm kill 0 --signal CONT"),
     Code.CONTROLLER_SILENT: (
         observe(controller_silent_seconds=21, controller_runs=True),
@@ -118,6 +121,15 @@ def test_each_code_has_its_first_step(code):
     observed, expected = CASES[code]
     assert code in [finding.code for finding in diagnose(observed)]
     assert advice(observed)[0].startswith(expected)
+
+
+@pytest.mark.parametrize("node", NODES)
+def test_no_step_repairs_the_symptom_of_a_held_fault(node):
+    assert advice(observe(node, holds=HELD)) == ["mhsm fault release"]
+
+
+def test_a_locked_pool_can_be_unlocked_while_a_fault_is_held():
+    assert "init-recovery" in advice(observe(*["locked"] * 3, holds=HELD))[1]
 
 
 def test_a_partition_with_other_code_can_also_be_upgraded():

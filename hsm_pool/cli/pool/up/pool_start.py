@@ -18,6 +18,7 @@ from hsm_pool.client import region_files
 from hsm_pool.client.command_failures import STILL_STARTING
 from hsm_pool.client.connection import NoConnection, PoolElsewhere, load_connection
 from hsm_pool.client.waiting import attempts, wait_until
+from hsm_pool.common import held_faults
 from hsm_pool.common.settings import listened_on
 from hsm_pool.data_directory import cloud_settings
 from hsm_pool.limits import START_SECONDS_DEFAULT
@@ -213,6 +214,7 @@ class PoolStart:
                         return states
                 self.on_progress(waits_for)
                 self._check_supervisor()
+                self._check_held_faults()
                 self._check_processes()
                 # A name may be registered only after its machine or container has started.
                 if fault in {None, ConnectionFault.LOOKUP_FAILED} or self.attached:
@@ -304,6 +306,7 @@ class PoolStart:
                 return
             if why := process_failures.cloud_failures(connection).get(silent):
                 raise NotStarted(why, "mhsm status", permanent=False)
+            self._check_held_faults()
             waits_for = f"the {silent.replace('_', ' ')} does not respond"
             if time.monotonic() > deadline:
                 raise self._timed_out(waits_for)
@@ -375,6 +378,15 @@ class PoolStart:
             log = self._directory / "supervisor.log"
             why = process_failures.last_error(log, self._log_size) or "no reason was logged"
             raise NotStarted(f"the supervisor exited immediately: {why}", f"log: {log}")
+
+    def _check_held_faults(self) -> None:
+        """Do not wait for a running pool that is kept from becoming ready."""
+        if not self.joined or self._connection() is None:
+            return
+        for hold in held_faults.read(self._directory):
+            if not hold.survives_restart:
+                text = f"the pool is running, but is not ready while {hold} is held"
+                raise NotStarted(text, "mhsm fault release", permanent=False, reason="FAULT_HELD")
 
     def _connection(self) -> Connection | None:
         try:

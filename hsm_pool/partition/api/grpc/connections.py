@@ -13,7 +13,7 @@ import stat
 import threading
 import time
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Final, NamedTuple
 
@@ -114,19 +114,24 @@ class ConnectionSweeper:
 
     def _sweep(self) -> None:
         listed_at = time.monotonic()
-        sockets = {}
-        for descriptor in map(int, os.listdir("/proc/self/fd")):  # noqa: PTH208 - only the names are needed
-            with suppress(OSError):  # closed meanwhile, or not connected
-                status = os.fstat(descriptor)
-                if not stat.S_ISSOCK(status.st_mode):
-                    continue
-                if found := self._sockets.get(status.st_ino) or _inspect(descriptor, status.st_ino):
-                    sockets[found.inode] = found
-        self._sockets = sockets
+        self._sockets = list_sockets(self._sockets)
         for listener in self._listeners:
-            for excess in listener.select_excess(sockets.values(), listed_at):
-                _shut_down(excess)
+            for excess in listener.select_excess(self._sockets.values(), listed_at):
+                shut_down(excess)
                 self._crowded.set()
+
+
+def list_sockets(known: Mapping[int, Socket]) -> dict[int, Socket]:
+    """Return the process's connected TCP sockets by inode. The ``known`` ones are not inspected again."""
+    sockets = {}
+    for descriptor in map(int, os.listdir("/proc/self/fd")):  # noqa: PTH208 - only the names are needed
+        with suppress(OSError):  # closed meanwhile, or not connected
+            status = os.fstat(descriptor)
+            if not stat.S_ISSOCK(status.st_mode):
+                continue
+            if found := known.get(status.st_ino) or _inspect(descriptor, status.st_ino):
+                sockets[found.inode] = found
+    return sockets
 
 
 def _inspect(descriptor: int, inode: int) -> Socket | None:
@@ -142,7 +147,7 @@ def _inspect(descriptor: int, inode: int) -> Socket | None:
         borrowed.detach()
 
 
-def _shut_down(found: Socket) -> None:
+def shut_down(found: Socket) -> None:
     # gRPC may close the descriptor at any time, and its number be reused. A duplicate cannot change.
     with suppress(OSError):
         duplicate = os.dup(found.descriptor)

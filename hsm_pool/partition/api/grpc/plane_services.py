@@ -12,6 +12,7 @@ from grpc_health.v1 import health_pb2
 from hsm_pool import limits
 from hsm_pool.common.azure import compat_rules
 from hsm_pool.common.health.disk_reports import DiskReport, DiskVersion
+from hsm_pool.common.network import inner_channels
 from hsm_pool.common.settings import PartitionSettings
 from hsm_pool.errors import MHSMError, NotFresh, PartitionStarting, PermissionDenied, Unauthenticated
 from hsm_pool.partition.api.grpc.errors import final_status
@@ -56,6 +57,7 @@ class PoolService:
                 strict=self._settings.strict, exceptions=self._settings.strict_except
             ),
             testing=status.testing,
+            isolated=inner_channels.SWITCH.is_cut,
             store_version=status.store_version,
             recovery_path=status.recovery_path,
             required=status.required,

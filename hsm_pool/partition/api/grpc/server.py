@@ -38,6 +38,7 @@ from hsm_pool.partition.api.grpc.enclave_service import EnclaveService
 from hsm_pool.partition.api.grpc.health_watchers import HealthWatchers
 from hsm_pool.partition.api.grpc.identities import CertificateIdentities, TokenIdentities
 from hsm_pool.partition.api.grpc.interceptor import PipelineInterceptor
+from hsm_pool.partition.api.grpc.isolation import RejectWhileIsolated
 from hsm_pool.partition.api.grpc.key_service import KeyService
 from hsm_pool.partition.api.grpc.listening import listening
 from hsm_pool.partition.api.grpc.plane_services import (
@@ -261,6 +262,7 @@ class PlaneServers:
                 settings.peer_plane,
                 interceptor(certificates),
                 peer_plane,
+                filters=(RejectWhileIsolated(),),
             ),
             _server(
                 settings.enclave_endpoint,

@@ -18,6 +18,7 @@ CLASS_OF: Final = {
     **{fault.name: "link" for fault in LINKS},
     **{fault.name: "power" for fault in POWER},
     **dict.fromkeys(("failing-writes", "failing-sync", *DISK_LOSSES), "disk"),
+    "isolate-partition": "link",
     "clock-jump": "clock",
     "drain-partition": "drain",
 }

@@ -31,9 +31,13 @@ def signal_took_effect(process_id: int | None, number: signal.Signals) -> bool:
     for _ in attempts(_SIGNAL_SECONDS, _POLL_SECONDS):
         if not is_running(process_id):
             return number == signal.SIGKILL
-        if number == signal.SIGSTOP and state_of(process_id) in {"T", "t"}:
+        if number == signal.SIGSTOP and is_paused(process_id):
             return True
     return False
+
+
+def is_paused(process_id: int | None) -> bool:
+    return state_of(process_id) in {"T", "t"}
 
 
 def have_exited(process_ids: Sequence[int | None]) -> bool:

@@ -6,6 +6,8 @@ import random
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
+from hsm_pool import limits
+from hsm_pool.common.held_faults import Action
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
 
 
@@ -38,9 +40,29 @@ def no_prerequisites(_: PoolUnderTest) -> str:
 
 
 @dataclass(frozen=True, slots=True)
+class Scope:
+    """What a fault that can be held does, and to which processes."""
+
+    action: Action
+    parts: tuple[str, ...]
+    nodes: int = 1
+    """The number of affected nodes; 0 for a process that they share."""
+    includes_leader: bool = False
+    """Whether one of the nodes is that of the store's leader."""
+    missing: Callable[[PoolUnderTest], str] = no_prerequisites
+    """Like that of a Fault. A held fault needs less, because it may leave the pool to its officers."""
+
+    @property
+    def selectable_nodes(self) -> int:
+        return 0 if self.includes_leader or self.nodes == limits.PARTITIONS else self.nodes
+
+
+@dataclass(frozen=True, slots=True)
 class Fault:
     name: str
     description: str
     inject: Callable[[PoolUnderTest, random.Random], ActiveFault]
     missing: Callable[[PoolUnderTest], str] = no_prerequisites
     """Returns the prerequisite that this machine or pool lacks, or "" if the fault can be injected."""
+    scope: Scope | None = None
+    """None if the fault cannot be held."""

@@ -7,26 +7,20 @@ import signal
 from functools import partial
 from typing import Final
 
-from hsm_pool.client.region_files import RegionFiles
 from hsm_pool.client.region_pair import RegionPair, region_directories
-from hsm_pool.node.process_control.process_facts import process_files
+from hsm_pool.common.held_faults import Action
 from hsm_pool.tools.chaos.faults.effects import have_exited
-from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault, not_injected
-from hsm_pool.tools.chaos.faults.signals import pause
+from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault, Scope, not_injected
+from hsm_pool.tools.chaos.faults.signals import signal_fault
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
-from hsm_pool.tools.harness.local_pool import PARTITIONS, PARTS
+from hsm_pool.tools.harness.local_pool import PARTS
 
 _LAGS: Final = ("1s", "2s", "6m")
 
 
-def _files(pool: PoolUnderTest) -> RegionFiles:
-    _, extension = region_directories(pool.directory).values()
-    return RegionFiles(extension.parents[1], extension.name)
-
-
 def _kill_region(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     name, directory = rng.choice(list(region_directories(pool.directory).items()))
-    files = _files(pool)
+    files = pool.region_files()
     partitions = PoolUnderTest(directory).connection.partitions
     processes = [entry.process_ids.get("partition") for entry in partitions]
     files.stop(directory)
@@ -34,7 +28,7 @@ def _kill_region(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
 
 
 def _cut_link(pool: PoolUnderTest, _: random.Random) -> ActiveFault:
-    files = _files(pool)
+    files = pool.region_files()
     files.set_link(cut=True)
     return ActiveFault(
         "the link", partial(files.set_link, cut=False), was_observed=lambda: files.report().is_cut
@@ -42,12 +36,8 @@ def _cut_link(pool: PoolUnderTest, _: random.Random) -> ActiveFault:
 
 
 def _kill_link(pool: PoolUnderTest, _: random.Random) -> ActiveFault:
-    files = _files(pool)
-    arguments = f"link_process\0--first-pool={files.first_pool}\0--name={files.hsm_name}\0".lower()
-    for process_id, command in process_files("cmdline").items():
-        is_link = arguments in command.decode(errors="replace").lower()
-        if is_link and PoolUnderTest(files.first_pool).signal_process(process_id, signal.SIGKILL):
-            return ActiveFault("the link", was_observed=partial(have_exited, [process_id]))
+    if process_id := pool.send_signal(0, "link", signal.SIGKILL):
+        return ActiveFault("the link", was_observed=partial(have_exited, [process_id]))
     return not_injected("the link is not running")
 
 
@@ -85,14 +75,25 @@ def _cannot_lag(pool: PoolUnderTest) -> str:
 
 
 REGIONS = (
-    Fault("kill-region", "kill -9 of a region's processes, then a restart", _kill_region, _cannot_restart),
     Fault(
+        "kill-region",
+        "kill -9 of a region's processes, then a restart",
+        _kill_region,
+        _cannot_restart,
+        Scope(Action.STOP_REGION, PARTS, nodes=3, missing=why_not_extended),
+    ),
+    signal_fault(
         "pause-region",
         "all nodes of a region are paused",
-        partial(pause, lambda *_: [(index, part) for index in PARTITIONS for part in PARTS]),
-        why_not_extended,
+        Scope(Action.PAUSE, PARTS, nodes=3, missing=why_not_extended),
     ),
     Fault("cut-region-link", "the link between the regions is cut", _cut_link, why_not_extended),
-    Fault("kill-region-link", "kill -9 of the link between the regions", _kill_link, why_not_extended),
+    Fault(
+        "kill-region-link",
+        "kill -9 of the link between the regions",
+        _kill_link,
+        why_not_extended,
+        Scope(Action.KILL, ("link",), nodes=0, missing=why_not_extended),
+    ),
     Fault("region-lag", "both regions hold back their changes", _lag, _cannot_lag),
 )

@@ -4,48 +4,34 @@ from __future__ import annotations
 
 import random
 import signal
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Final
 
 from hsm_pool.client.region_pair import region_directories
+from hsm_pool.common.held_faults import Action
+from hsm_pool.node.files.table import nested_pools
 from hsm_pool.tools.chaos.faults.effects import have_exited, signal_took_effect
-from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault, not_injected
+from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault, Scope, not_injected
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
 from hsm_pool.tools.development import development_officers
 from hsm_pool.tools.harness.local_pool import PARTITIONS, PARTS
 
 Victims = Sequence[tuple[int, str]]
 """Pairs of a partition index and the name of a process on its node."""
-Choose = Callable[[PoolUnderTest, random.Random], Victims]
 _ALL_PARTITIONS: Final = [(index, "partition") for index in PARTITIONS]
+_NUMBERS: Final = {Action.KILL: signal.SIGKILL, Action.PAUSE: signal.SIGSTOP}
 
 
-def _on_one_node(*parts: str) -> Choose:
-    """Return a function that picks one node at random, and returns its processes named in ``parts``."""
-
-    def choose(_: PoolUnderTest, rng: random.Random) -> Victims:
-        index = rng.choice(PARTITIONS)
-        return [(index, part) for part in parts]
-
-    return choose
-
-
-def _leader(pool: PoolUnderTest, _: random.Random) -> Victims:
+def _choose_nodes(scope: Scope, pool: PoolUnderTest, rng: random.Random) -> Sequence[int]:
+    if scope.nodes == len(PARTITIONS):
+        return PARTITIONS
+    if not scope.includes_leader:
+        return rng.sample(PARTITIONS, scope.nodes)
     # Beside another fault, the members may be unable to agree on a leader.
     leader = pool.acting_leader() if pool.faults_overlap else pool.wait_for_leader()
-    return [(leader, "store_member")]
-
-
-def _leader_and_another(pool: PoolUnderTest, rng: random.Random) -> Victims:
-    [(leader, _)] = _leader(pool, rng)
-    other = rng.choice([index for index in PARTITIONS if index != leader])
-    return [(leader, "store_member"), (other, "store_member")]
-
-
-def _two_partitions(_: PoolUnderTest, rng: random.Random) -> Victims:
-    return [(index, "partition") for index in rng.sample(PARTITIONS, 2)]
+    return [leader, *rng.sample([index for index in PARTITIONS if index != leader], scope.nodes - 1)]
 
 
 def _describe(pool: PoolUnderTest, victims: Victims) -> str:
@@ -81,24 +67,22 @@ def signal_victims(pool: PoolUnderTest, victims: Victims, number: signal.Signals
     return ActiveFault(_describe(pool, affected or victims), resume, was_observed=lambda: bool(affected))
 
 
-def _kill(choose: Choose, pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
+def signal_fault(name: str, description: str, scope: Scope) -> Fault:
+    inject = _signal_nodes if scope.nodes else _signal_service
+    return Fault(name, description, partial(inject, scope), scope.missing, scope)
+
+
+def _signal_nodes(scope: Scope, pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     pool = _either_region(pool, rng)
-    return signal_victims(pool, choose(pool, rng), signal.SIGKILL)
+    victims = [(index, part) for index in _choose_nodes(scope, pool, rng) for part in scope.parts]
+    return signal_victims(pool, victims, _NUMBERS[scope.action])
 
 
-def pause(choose: Choose, pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
-    pool = _either_region(pool, rng)
-    return signal_victims(pool, choose(pool, rng), signal.SIGSTOP)
-
-
-def _service(name: str, number: signal.Signals, pool: PoolUnderTest, _: random.Random) -> ActiveFault:
-    connection = pool.connection
-    process_id = {
-        "supervisor": connection.supervisor_process_id,
-        "fabric controller": connection.fabric_controller.get("process_id"),
-        "token issuer": (connection.token_issuer or {}).get("process_id"),
-    }[name]
-    process_id = pool.signal_on_node(0, process_id, number)  # these processes run on the first machine
+def _signal_service(scope: Scope, pool: PoolUnderTest, _: random.Random) -> ActiveFault:
+    [part] = scope.parts
+    name = part.replace("_", " ")
+    number = _NUMBERS[scope.action]
+    process_id = pool.send_signal(0, part, number)  # these processes run on the first machine
     if process_id is None:
         return not_injected(f"the {name} is not running")
     is_affected = signal_took_effect(process_id, number)
@@ -108,7 +92,7 @@ def _service(name: str, number: signal.Signals, pool: PoolUnderTest, _: random.R
     return ActiveFault(name, resume, was_observed=lambda: is_affected)
 
 
-def _kill_pool(pool: PoolUnderTest, _: random.Random) -> ActiveFault:
+def kill_pool(pool: PoolUnderTest, _: random.Random | None = None) -> ActiveFault:
     processes = pool.processes()
     pool.kill_supervisor()
     return ActiveFault("every process", pool.start_existing, was_observed=partial(have_exited, processes))
@@ -139,54 +123,63 @@ def _cannot_start(pool: PoolUnderTest) -> str:
     return "the pool is attended: officers would have to unlock it" if pool.connection.attended else ""
 
 
+def _is_nested(pool: PoolUnderTest) -> str:
+    directory = pool.directory.resolve()
+    if directory in nested_pools(directory.parent.parent):
+        return "the first pool's supervisor would restart this pool"
+    return ""
+
+
+def _kill(name: str, description: str, *parts: str, nodes: int = 1, leader: bool = False) -> Fault:
+    return signal_fault(name, description, Scope(Action.KILL, parts, nodes, leader))
+
+
+def _pause(name: str, description: str, *parts: str, nodes: int = 1, leader: bool = False) -> Fault:
+    return signal_fault(name, description, Scope(Action.PAUSE, parts, nodes, leader))
+
+
 SIGNALS = (
-    Fault("kill-partition", "kill -9 of a partition", partial(_kill, _on_one_node("partition"))),
-    Fault("kill-two-partitions", "kill -9 of two partitions at once", partial(_kill, _two_partitions)),
+    _kill("kill-partition", "kill -9 of a partition", "partition"),
+    _kill("kill-two-partitions", "kill -9 of two partitions at once", "partition", nodes=2),
     Fault(
         "kill-all-partitions",
         "kill -9 of all partitions at once; officers unlock an attended pool",
         _kill_all_partitions,
         _no_officers,
+        Scope(Action.KILL, ("partition",), nodes=3),
     ),
-    Fault("kill-store", "kill -9 of a store member", partial(_kill, _on_one_node("store_member"))),
-    Fault("kill-store-leader", "kill -9 of the store leader", partial(_kill, _leader)),
-    Fault(
+    _kill("kill-store", "kill -9 of a store member", "store_member"),
+    _kill("kill-store-leader", "kill -9 of the store leader", "store_member", leader=True),
+    _kill(
         "kill-two-stores",
         "kill -9 of the store leader and another member at once",
-        partial(_kill, _leader_and_another),
+        "store_member",
+        nodes=2,
+        leader=True,
     ),
+    _kill("kill-node", "kill -9 of a node agent; its partition and store member end with it", "node_agent"),
+    _kill("kill-controller", "kill -9 of the fabric controller", "fabric_controller", nodes=0),
+    _kill("kill-issuer", "kill -9 of the cloud process", "token_issuer", nodes=0),
     Fault(
-        "kill-node",
-        "kill -9 of a node agent; its partition and store member end with it",
-        partial(_kill, _on_one_node("node_agent")),
+        "kill-pool",
+        "kill -9 of every process, then mhsm up",
+        kill_pool,
+        _cannot_start,
+        Scope(Action.KILL_POOL, ("supervisor",), nodes=0, missing=_is_nested),
     ),
-    Fault(
-        "kill-controller",
-        "kill -9 of the fabric controller",
-        partial(_service, "fabric controller", signal.SIGKILL),
-    ),
-    Fault("kill-issuer", "kill -9 of the cloud process", partial(_service, "token issuer", signal.SIGKILL)),
-    Fault("kill-pool", "kill -9 of every process, then mhsm up", _kill_pool, _cannot_start),
-    Fault("pause-partition", "a partition is paused for a while", partial(pause, _on_one_node("partition"))),
-    Fault(
-        "pause-store", "a store member is paused for a while", partial(pause, _on_one_node("store_member"))
-    ),
-    Fault("pause-store-leader", "the store leader is paused", partial(pause, _leader)),
-    Fault(
+    _pause("pause-partition", "a partition is paused for a while", "partition"),
+    _pause("pause-store", "a store member is paused for a while", "store_member"),
+    _pause("pause-store-leader", "the store leader is paused", "store_member", leader=True),
+    _pause(
         "pause-node",
         "a partition and its store member are paused, as if the machine froze",
-        partial(pause, _on_one_node("partition", "store_member")),
+        "partition",
+        "store_member",
     ),
-    Fault(
-        "pause-controller",
-        "the fabric controller is paused",
-        partial(_service, "fabric controller", signal.SIGSTOP),
-    ),
-    Fault("pause-issuer", "the cloud process is paused", partial(_service, "token issuer", signal.SIGSTOP)),
-    Fault("pause-agent", "a node agent is paused", partial(pause, _on_one_node("node_agent"))),
-    Fault(
-        "pause-supervisor",
-        "the supervisor, which restarts dead processes, is paused",
-        partial(_service, "supervisor", signal.SIGSTOP),
+    _pause("pause-controller", "the fabric controller is paused", "fabric_controller", nodes=0),
+    _pause("pause-issuer", "the cloud process is paused", "token_issuer", nodes=0),
+    _pause("pause-agent", "a node agent is paused", "node_agent"),
+    _pause(
+        "pause-supervisor", "the supervisor, which restarts dead processes, is paused", "supervisor", nodes=0
     ),
 )

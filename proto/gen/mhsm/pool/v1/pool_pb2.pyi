@@ -299,6 +299,7 @@ class GetPartitionStatusResponse(_message.Message):
     TESTING_FIELD_NUMBER: _builtins.int
     CLOCK_OFFSET_SECONDS_FIELD_NUMBER: _builtins.int
     ACTIVE_FAULTS_FIELD_NUMBER: _builtins.int
+    ISOLATED_FIELD_NUMBER: _builtins.int
     UNREADABLE_VERSIONS_FIELD_NUMBER: _builtins.int
     WALL_TIME_MS_FIELD_NUMBER: _builtins.int
     HEALTH_FIELD_NUMBER: _builtins.int
@@ -366,6 +367,10 @@ class GetPartitionStatusResponse(_message.Message):
     """How far the clock of keys, secrets and certificates is ahead of real time."""
     active_faults: _builtins.int
     """Number of injected faults that have not reached their count."""
+    isolated: _builtins.bool
+    """Whether the fault isolate-partition has cut this partition off from etcd and its peers. Unset if the
+    firmware does not have that fault.
+    """
     unreadable_versions: _builtins.int
     """Number of unreadable versions that this partition has found, excluding those of soft-deleted objects."""
     wall_time_ms: _builtins.int
@@ -445,6 +450,7 @@ class GetPartitionStatusResponse(_message.Message):
         testing: _builtins.bool = ...,
         clock_offset_seconds: _builtins.int = ...,
         active_faults: _builtins.int = ...,
+        isolated: _builtins.bool | None = ...,
         unreadable_versions: _builtins.int = ...,
         wall_time_ms: _builtins.int = ...,
         health: Global___HealthReport | None = ...,
@@ -453,13 +459,18 @@ class GetPartitionStatusResponse(_message.Message):
         clock_disputed: _builtins.bool = ...,
         audit_unwritable: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_fault_cause", b"_fault_cause", "fault_cause", b"fault_cause", "health", b"health"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_fault_cause", b"_fault_cause", "_isolated", b"_isolated", "fault_cause", b"fault_cause", "health", b"health", "isolated", b"isolated"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_fault_cause", b"_fault_cause", "accepted_shares", b"accepted_shares", "active_faults", b"active_faults", "applied_sequence", b"applied_sequence", "audit_cosignatures", b"audit_cosignatures", "audit_failure", b"audit_failure", "audit_lost_records", b"audit_lost_records", "audit_notes", b"audit_notes", "audit_records", b"audit_records", "audit_unwritable", b"audit_unwritable", "ceremony_child_hardening", b"ceremony_child_hardening", "clock_disputed", b"clock_disputed", "clock_offset_seconds", b"clock_offset_seconds", "clock_unconfirmed", b"clock_unconfirmed", "fault_cause", b"fault_cause", "fresh", b"fresh", "half_replaced", b"half_replaced", "hardening", b"hardening", "head_digest_prefix", b"head_digest_prefix", "health", b"health", "incarnation", b"incarnation", "key_count", b"key_count", "lease_remaining_ms", b"lease_remaining_ms", "lost_disks", b"lost_disks", "outvoted", b"outvoted", "partition_index", b"partition_index", "pool_id", b"pool_id", "recovery_path", b"recovery_path", "required", b"required", "saved_sequence", b"saved_sequence", "sealing", b"sealing", "secret_memory", b"secret_memory", "state", b"state", "state_cause", b"state_cause", "state_reason", b"state_reason", "store_alarm", b"store_alarm", "store_full", b"store_full", "store_version", b"store_version", "strict_rules", b"strict_rules", "testing", b"testing", "unreadable_versions", b"unreadable_versions", "wall_time_ms", b"wall_time_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_fault_cause", b"_fault_cause", "_isolated", b"_isolated", "accepted_shares", b"accepted_shares", "active_faults", b"active_faults", "applied_sequence", b"applied_sequence", "audit_cosignatures", b"audit_cosignatures", "audit_failure", b"audit_failure", "audit_lost_records", b"audit_lost_records", "audit_notes", b"audit_notes", "audit_records", b"audit_records", "audit_unwritable", b"audit_unwritable", "ceremony_child_hardening", b"ceremony_child_hardening", "clock_disputed", b"clock_disputed", "clock_offset_seconds", b"clock_offset_seconds", "clock_unconfirmed", b"clock_unconfirmed", "fault_cause", b"fault_cause", "fresh", b"fresh", "half_replaced", b"half_replaced", "hardening", b"hardening", "head_digest_prefix", b"head_digest_prefix", "health", b"health", "incarnation", b"incarnation", "isolated", b"isolated", "key_count", b"key_count", "lease_remaining_ms", b"lease_remaining_ms", "lost_disks", b"lost_disks", "outvoted", b"outvoted", "partition_index", b"partition_index", "pool_id", b"pool_id", "recovery_path", b"recovery_path", "required", b"required", "saved_sequence", b"saved_sequence", "sealing", b"sealing", "secret_memory", b"secret_memory", "state", b"state", "state_cause", b"state_cause", "state_reason", b"state_reason", "store_alarm", b"store_alarm", "store_full", b"store_full", "store_version", b"store_version", "strict_rules", b"strict_rules", "testing", b"testing", "unreadable_versions", b"unreadable_versions", "wall_time_ms", b"wall_time_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__fault_cause: _TypeAlias = _typing.Literal["fault_cause"]  # noqa: Y015
     _WhichOneofArgType__fault_cause: _TypeAlias = _typing.Literal["_fault_cause", b"_fault_cause"]  # noqa: Y015
+    _WhichOneofReturnType__isolated: _TypeAlias = _typing.Literal["isolated"]  # noqa: Y015
+    _WhichOneofArgType__isolated: _TypeAlias = _typing.Literal["_isolated", b"_isolated"]  # noqa: Y015
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__fault_cause) -> _WhichOneofReturnType__fault_cause | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__isolated) -> _WhichOneofReturnType__isolated | None: ...
 
 Global___GetPartitionStatusResponse: _TypeAlias = GetPartitionStatusResponse  # noqa: Y015
 

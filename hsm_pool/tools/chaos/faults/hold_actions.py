@@ -1,0 +1,156 @@
+"""How each kind of held fault is applied, observed and undone."""
+
+from __future__ import annotations
+
+import signal
+from abc import ABC, abstractmethod
+from typing import Final
+
+from hsm_pool.client import region_files
+from hsm_pool.client.command_failures import error_lines
+from hsm_pool.client.waiting import wait_until
+from hsm_pool.common.held_faults import Action, Hold
+from hsm_pool.node.process_control.processes import is_running
+from hsm_pool.tools.chaos.faults import drains, effects, signals
+from hsm_pool.tools.chaos.under_test import PoolUnderTest
+from hsm_pool.tools.harness.local_pool import PARTS, serves
+
+_REPORT_SECONDS: Final = 2.0
+_RESUME_SECONDS: Final = 30.0
+
+
+def affected_processes(hold: Hold) -> set[tuple[int, str]]:
+    """Return a hold's targets, and the processes that die with them."""
+    if hold.action is Action.KILL and "node_agent" in hold.parts:
+        return set(hold._replace(parts=PARTS).targets)
+    return set(hold.targets)
+
+
+class HoldAction(ABC):
+    """The hold is listed from before :meth:`apply` until after :meth:`undo`. Both may raise RuntimeError."""
+
+    requirement = "its processes must be running, and not paused"
+    """What :meth:`is_ready` checks."""
+
+    def __init__(self, pool: PoolUnderTest, hold: Hold) -> None:
+        self._pool = pool
+        self._hold = hold
+
+    def is_ready(self) -> bool:
+        return all(each and is_running(each) and not effects.is_paused(each) for each in self._process_ids())
+
+    @abstractmethod
+    def apply(self) -> None: ...
+
+    @abstractmethod
+    def lasts(self) -> bool:
+        """Return False if the pool shows that the fault is not in effect."""
+
+    def is_observed(self) -> bool:
+        return self.lasts()
+
+    def undo(self) -> None:  # noqa: B027 - some faults end as soon as they are no longer listed
+        """Idempotent, and safe after a failed :meth:`apply`."""
+
+    def _process_ids(self) -> list[int | None]:
+        return [self._pool.process_id(*target) for target in affected_processes(self._hold)]
+
+
+class _Kill(HoldAction):
+    def apply(self) -> None:
+        process_ids = self._process_ids()
+        signals.signal_victims(self._pool, self._hold.targets, signal.SIGKILL)
+        effects.have_exited(list(filter(None, process_ids)))
+        # Once the supervisor has reported an exit, the shared REST port avoids that partition. It reports
+        # nothing while it or the node agent is paused.
+        wait_until(lambda: not any(self._process_ids()), _REPORT_SECONDS)
+
+    def lasts(self) -> bool:
+        return not any(map(is_running, filter(None, self._process_ids())))
+
+
+class _Pause(HoldAction):
+    def apply(self) -> None:
+        signals.signal_victims(self._pool, self._hold.targets, signal.SIGSTOP)
+
+    def lasts(self) -> bool:
+        return all(map(effects.is_paused, self._process_ids()))
+
+    def undo(self) -> None:
+        for target in self._hold.targets:
+            self._pool.send_signal(*target, signal.SIGCONT)
+
+
+class _KillPool(HoldAction):
+    def apply(self) -> None:
+        signals.kill_pool(self._pool).was_observed()
+
+    def lasts(self) -> bool:
+        return self._pool.supervisor() is None
+
+    def undo(self) -> None:
+        self._pool.start_existing()
+
+
+class _StopRegion(HoldAction):
+    def apply(self) -> None:
+        self._pool.region_files().stop(self._pool.directory)
+
+    def lasts(self) -> bool:
+        return region_files.condition(self._pool.directory) != "running"
+
+    def undo(self) -> None:
+        if self.lasts():
+            self._pool.region_files().start(self._pool.directory)
+
+
+class _Isolate(HoldAction):
+    requirement = "the partition must respond, and its firmware must be newer than release 1.6"
+
+    def is_ready(self) -> bool:
+        status = self._pool.status(*self._hold.nodes)
+        return bool(status and status.HasField("isolated"))
+
+    def apply(self) -> None:
+        self._pool.send_signal(self._hold.nodes[0], "partition", signal.SIGURG)
+
+    def is_observed(self) -> bool:
+        status = self._pool.status(*self._hold.nodes)
+        return bool(status and status.isolated)
+
+    def lasts(self) -> bool:
+        status = self._pool.status(*self._hold.nodes)
+        return status is None or status.isolated
+
+
+class _Drain(HoldAction):
+    requirement = "all three partitions must be serving"
+
+    def is_ready(self) -> bool:
+        return self._pool.all_serve()
+
+    def apply(self) -> None:
+        done = drains.drain(self._pool, *self._hold.nodes)
+        if done.returncode:
+            raise RuntimeError("; ".join(error_lines(done.stderr)))
+
+    def lasts(self) -> bool:
+        return not serves(self._pool.status(*self._hold.nodes))
+
+    def undo(self) -> None:
+        if self.lasts():
+            drains.resume(self._pool, self._hold.nodes[0], _RESUME_SECONDS)
+
+
+_ACTIONS: Final[dict[Action, type[HoldAction]]] = {
+    Action.KILL: _Kill,
+    Action.PAUSE: _Pause,
+    Action.KILL_POOL: _KillPool,
+    Action.STOP_REGION: _StopRegion,
+    Action.ISOLATE: _Isolate,
+    Action.DRAIN: _Drain,
+}
+
+
+def action_of(pool: PoolUnderTest, hold: Hold) -> HoldAction:
+    return _ACTIONS[hold.action](pool, hold)

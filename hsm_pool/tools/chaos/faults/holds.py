@@ -1,0 +1,175 @@
+"""Begins and ends held faults. The pool lists them in a file, so any process can end one."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Final
+
+from hsm_pool.client.connection import load_running
+from hsm_pool.client.waiting import attempts, wait_until
+from hsm_pool.common import held_faults
+from hsm_pool.common.files.file_locks import try_lock
+from hsm_pool.common.held_faults import Action, Hold
+from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault, Scope, not_injected
+from hsm_pool.tools.chaos.faults.hold_actions import action_of, affected_processes
+from hsm_pool.tools.chaos.under_test import PoolUnderTest
+from hsm_pool.tools.harness.local_pool import PARTITIONS
+
+_READY_SECONDS: Final = 15.0
+"""How long a target may take to recover from an earlier fault."""
+_EFFECT_SECONDS: Final = 15.0
+_LOCK_SECONDS: Final = 120.0
+_ON_PROCESSES: Final = frozenset({Action.KILL, Action.PAUSE, Action.STOP_REGION})
+
+
+class HoldFailed(RuntimeError):
+    """A fault could not be held or released. ``reason`` is that of the command's JSON error."""
+
+    def __init__(self, message: str, reason: str = "FAULT_NOT_APPLICABLE") -> None:
+        super().__init__(message)
+        self.reason = reason
+
+
+def check_partitions(fault: Fault, partitions: Sequence[int]) -> None:
+    """Raise ValueError unless the fault can be held at these partitions. None selects the default."""
+    assert fault.scope
+    count = fault.scope.selectable_nodes
+    for index in partitions:
+        if type(index) is not int or index not in PARTITIONS:
+            raise ValueError(f"partition must be 0, 1 or 2, got {index!r}")
+    if partitions and not len(partitions) == len(set(partitions)) == count:
+        expected = ("no partition", "one partition", "two different partitions")[count]
+        raise ValueError(f"{fault.name} takes {expected}")
+
+
+def prepare(pool: PoolUnderTest, fault: Fault, partitions: Sequence[int]) -> Hold:
+    """Choose the targets, and change nothing. Raises ValueError, NoConnection or HoldFailed."""
+    scope = fault.scope
+    assert scope
+    check_partitions(fault, partitions)
+    connection = load_running(pool.directory)
+    local = [entry.index for entry in connection.partitions if entry.is_here]
+    if not local:
+        raise HoldFailed(f"{fault.name} must be held on one of the pool's machines, with its data directory")
+    pool.supervisor()  # the recorded process ids must be those of this PID namespace
+    if not connection.can_hold_faults:
+        raise HoldFailed("an older release started this pool; restart it with mhsm down and mhsm up")
+    if why := scope.missing(pool):
+        raise HoldFailed(f"{fault.name} cannot be held here: {why}")
+    nodes = tuple(sorted(partitions or _default_nodes(pool, scope, local)))
+    machines = set(nodes)
+    if scope.action is Action.DRAIN or "fabric_controller" in scope.parts:
+        machines = {0}
+    elif scope.action is Action.KILL_POOL:
+        machines = set(PARTITIONS)
+    hold = Hold(secrets.token_hex(8), fault.name, scope.action, nodes, scope.parts)
+    if machines <= set(local):
+        return hold
+    if len(machines) > 1:
+        raise HoldFailed(f"{fault.name} affects several machines; hold a fault on each of them instead")
+    raise HoldFailed(f"{hold} must be held on machine {min(machines)}, with its data directory")
+
+
+def _default_nodes(pool: PoolUnderTest, scope: Scope, local: list[int]) -> list[int]:
+    first = local
+    if scope.includes_leader:
+        first = wait_until(lambda: list(pool.acting_leaders()), _READY_SECONDS)
+        if not first:
+            raise HoldFailed("the store has no leader")
+    return list(dict.fromkeys([*first, *PARTITIONS]))[: scope.nodes]
+
+
+def conflict(first: Hold, second: Hold) -> bool:
+    """Return whether holding or releasing one of two faults would end the other."""
+    actions = {first.action, second.action}
+    if Action.KILL_POOL in actions:
+        return True
+    overlap = affected_processes(first) & affected_processes(second)
+    return bool(overlap) and (len(actions) == 1 or actions <= _ON_PROCESSES)
+
+
+def begin(pool: PoolUnderTest, hold: Hold) -> None:
+    """Apply a fault, and wait for its effect. After HoldFailed or an interruption, the fault is undone."""
+    action = action_of(pool, hold)
+    with _locked(pool):
+        others = held_faults.read(pool.directory)
+        for other in others:
+            if conflict(hold, other):
+                raise HoldFailed(f"{other} is already held; release it first", "FAULT_HELD")
+        if not wait_until(action.is_ready, _READY_SECONDS):
+            raise HoldFailed(f"{hold} cannot be held now: {action.requirement}")
+        is_observed = False
+        problem = "no effect was observed"
+        try:
+            held_faults.write(pool.directory, [*others, hold])
+            action.apply()
+            is_observed = wait_until(action.is_observed, _EFFECT_SECONDS)
+        except RuntimeError as error:
+            problem = str(error)
+        finally:
+            if not is_observed:
+                _end(pool, hold)
+        if not is_observed:
+            raise HoldFailed(f"{hold} was not held: {problem}")
+
+
+def lasts(pool: PoolUnderTest, hold: Hold) -> bool:
+    if hold not in held_faults.read(pool.directory):
+        return False
+    if pool.supervisor() is None:
+        return hold.action is Action.KILL_POOL
+    return action_of(pool, hold).lasts()
+
+
+def end(pool: PoolUnderTest, is_selected: Callable[[Hold], bool] = lambda _: True) -> dict[Hold, bool]:
+    """Release faults, without waiting for the pool to recover. Return whether each had lasted until now.
+
+    Raises:
+        HoldFailed: A fault is still held.
+    """
+    if not held_faults.read(pool.directory):
+        return {}
+    with _locked(pool):
+        selected = filter(is_selected, held_faults.read(pool.directory))
+        lasted = {hold: lasts(pool, hold) for hold in selected}
+        for hold in sorted(lasted, key=lambda each: list(Action).index(each.action)):
+            _end(pool, hold)
+        return lasted
+
+
+def _end(pool: PoolUnderTest, hold: Hold) -> None:
+    try:
+        if pool.supervisor() or hold.action is Action.KILL_POOL:
+            action_of(pool, hold).undo()
+        elif hold.survives_restart:
+            raise RuntimeError("the pool is not running")
+    except RuntimeError as error:
+        cause = str(error).partition("\n")[0]
+        raise HoldFailed(f"{hold} is still held: {cause}", "FAULT_HELD") from None
+    held_faults.write(pool.directory, [each for each in held_faults.read(pool.directory) if each != hold])
+
+
+def inject(pool: PoolUnderTest, fault: Fault, partition: int) -> ActiveFault:
+    """Hold a fault as part of random chaos or a service test."""
+    try:
+        hold = prepare(pool, fault, [partition])
+        begin(pool, hold)
+    except HoldFailed as error:
+        return not_injected(str(error))
+    return ActiveFault(
+        f"partition {partition}",
+        lambda: end(pool, lambda each: each == hold),
+        was_observed=lambda: lasts(pool, hold),
+    )
+
+
+@contextmanager
+def _locked(pool: PoolUnderTest) -> Iterator[None]:
+    for _ in attempts(_LOCK_SECONDS):
+        with try_lock((pool.directory / held_faults.FILE).parent) as descriptor:
+            if descriptor is not None:
+                yield
+                return
+    raise HoldFailed("another command is still holding or releasing a fault", "FAULT_HELD")

@@ -1,0 +1,58 @@
+"""Holds a fault for the duration of a ``with`` block, and releases it even if this process is killed."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+from hsm_pool.common.held_faults import Hold
+from hsm_pool.common.process import interpreter
+from hsm_pool.tools.chaos.faults import find_holdable, holds
+from hsm_pool.tools.chaos.under_test import PoolUnderTest
+
+_UNLESS_DISMISSED: Final = 'read -r line || exec "$@"'
+"""Runs a command if its standard input closes without a line, because this process was killed."""
+
+
+@contextmanager
+def holding(pool: PoolUnderTest, name: str, partitions: Sequence[int]) -> Iterator[Hold]:
+    """See ``managed_hsm_chaos.hold``. This does not wait for the pool to recover."""
+    hold = holds.prepare(pool, find_holdable(name), partitions)
+    with _released_after_kill(pool, hold):
+        holds.begin(pool, hold)
+        try:
+            yield hold
+        finally:
+            lasted = holds.end(pool, lambda each: each == hold)
+    if not lasted.get(hold):
+        raise AssertionError(f"{hold} ended before its block did")
+
+
+@contextmanager
+def _released_after_kill(pool: PoolUnderTest, hold: Hold) -> Iterator[None]:
+    command = interpreter.module_command(__name__, str(pool.directory.absolute()), hold.id)
+    watcher = subprocess.Popen(
+        ["/bin/sh", "-c", _UNLESS_DISMISSED, "sh", *command],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.DEVNULL,
+        stderr=subprocess.DEVNULL,
+        start_new_session=True,
+    )
+    try:
+        yield
+    finally:
+        watcher.communicate(b"\n")
+
+
+def _release_abandoned(directory: str, hold_id: str) -> None:
+    pool = PoolUnderTest(Path(directory))
+    if pool.supervisor():  # do not start a pool that the test run's cleanup is removing
+        holds.end(pool, lambda each: each.id == hold_id)
+
+
+if __name__ == "__main__":
+    _release_abandoned(*sys.argv[1:])

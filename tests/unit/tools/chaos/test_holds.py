@@ -1,0 +1,127 @@
+"""The rules for held faults, their file, and the switch that isolates a partition."""
+
+from __future__ import annotations
+
+import itertools
+import json
+import os
+import re
+from concurrent.futures import ThreadPoolExecutor
+
+import grpc
+import pytest
+
+from hsm_pool.common import held_faults
+from hsm_pool.common.held_faults import Hold
+from hsm_pool.common.network.channel_switch import ChannelSwitch
+from hsm_pool.common.network.inner_channels import DIRECT
+from hsm_pool.tools.chaos import Plan
+from hsm_pool.tools.chaos.faults import FAULTS, HOLDABLE, holds
+from tests.support.running_pool import ROOT
+
+
+def hold(name, first=0):
+    scope = HOLDABLE[name].scope
+    return Hold(name, name, scope.action, tuple(range(first, first + scope.nodes)), scope.parts)
+
+
+@pytest.fixture
+def directory(tmp_path):
+    (tmp_path / held_faults.FILE).parent.mkdir()
+    return tmp_path
+
+
+def test_each_kill_pause_and_drain_can_be_held():
+    expected = {name for name in FAULTS if name.startswith(("kill-", "pause-", "drain-"))}
+    assert set(HOLDABLE) == expected | {"isolate-partition"}
+
+
+@pytest.mark.parametrize("overlap", [False, True])
+def test_all_keeps_the_faults_of_earlier_releases(overlap):
+    assert "isolate-partition" not in Plan(faults=("all",), overlap=overlap).named_faults()
+
+
+@pytest.mark.parametrize(
+    ("name", "partitions"),
+    [
+        *(("kill-partition", each) for each in ([3], [-1], [True], [1.0], "0", [0, 1])),
+        *(("kill-two-partitions", each) for each in ([0], [1, 1], [0, 1, 2])),
+        *((name, [0]) for name in ("kill-store-leader", "kill-all-partitions", "pause-issuer")),
+    ],
+)
+def test_invalid_partitions_are_rejected(name, partitions):
+    with pytest.raises(ValueError, match="partition"):
+        holds.check_partitions(HOLDABLE[name], partitions)
+
+
+def test_conflicts():
+    for first, second in itertools.product(map(hold, HOLDABLE), repeat=2):
+        assert holds.conflict(first, first)
+        assert holds.conflict(first, second) == holds.conflict(second, first)
+    for pair in ("kill-node pause-store", "kill-partition pause-node", "kill-pool isolate-partition"):
+        assert holds.conflict(*map(hold, pair.split()))
+    for pair in ("pause-agent kill-store", "kill-node drain-partition", "isolate-partition drain-partition"):
+        assert not holds.conflict(*map(hold, pair.split()))
+    assert not holds.conflict(hold("kill-node"), hold("kill-node", 1))
+
+
+def test_the_pools_other_users_can_read_the_file(directory):
+    before = os.umask(0o077)
+    try:
+        held_faults.write(directory, [hold("kill-store")])
+    finally:
+        os.umask(before)
+    assert (directory / held_faults.FILE).stat().st_mode & 0o777 == 0o644
+
+
+def test_a_restart_keeps_only_the_faults_that_the_pool_stores(directory):
+    held_faults.write(directory, list(map(hold, HOLDABLE)))
+    held_faults.forget_ended(directory)
+    assert held_faults.read(directory) == [hold("drain-partition"), hold("kill-region")]
+
+
+def test_a_damaged_file_holds_nothing(directory):
+    valid = hold("kill-store")._asdict()
+    changes = ({"nodes": [3]}, {"nodes": "0"}, {"action": "other"}, {"parts": None}, {"unknown": 1})
+    for content in ("", "[" * 9999, "7", "[7]", "[{}]", *(json.dumps([valid | each]) for each in changes)):
+        (directory / held_faults.FILE).write_text(content)
+        assert held_faults.read(directory) == []
+
+
+@pytest.mark.parametrize("kind", ["unary_unary", "unary_stream", "stream_unary", "stream_stream"])
+def test_no_call_passes_a_cut_switch(kind):
+    received = []
+
+    def echo(requests, _context):
+        received.extend(requests)
+        yield b""
+
+    handler = grpc.method_handlers_generic_handler("s", {"m": grpc.stream_stream_rpc_method_handler(echo)})
+    server = grpc.server(ThreadPoolExecutor(1), [handler])
+    port = server.add_insecure_port("127.0.0.1:0")
+    server.start()
+    switch = ChannelSwitch()
+    switch.is_enabled = True
+    try:
+        with switch.attach(grpc.insecure_channel(f"127.0.0.1:{port}", [DIRECT])) as channel:
+            method = getattr(channel, kind)("/s/m")
+
+            def call(request):
+                list(method(iter([request]) if kind.startswith("stream") else request, timeout=30))
+
+            call(b"before")
+            switch.is_cut = True
+            with pytest.raises(grpc.RpcError) as raised:
+                call(b"during")
+            switch.is_cut = False
+            call(b"after")
+    finally:
+        server.stop(None).wait()
+    assert raised.value.code() is grpc.StatusCode.UNAVAILABLE
+    assert received == [b"before", b"after"]
+
+
+def test_a_partition_opens_no_channel_that_bypasses_the_switch():
+    files = [file for name in ("partition", "common") for file in (ROOT / "hsm_pool" / name).rglob("*.py")]
+    openers = {file.name for file in files if re.search(r"secure_channel\b", file.read_text())}
+    assert openers == {"inner_channels.py", "channel_switch.py"}
