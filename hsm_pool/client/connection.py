@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from hsm_pool.client import user_directories
 from hsm_pool.common.files.moved_directory import is_same_file
 from hsm_pool.data_directory.pool_files import version_note
 from security_domain.versions import other_version
@@ -244,8 +245,7 @@ def token_partition(index: int, token_endpoint: str) -> PartitionConnection:
 
 def default_data_directory() -> Path:
     """Return this user's default data directory: $XDG_STATE_HOME/mhsm or ~/.local/state/mhsm."""
-    state = os.environ.get("XDG_STATE_HOME")
-    return (Path(state) if state else Path.home() / ".local" / "state") / "mhsm"
+    return user_directories.state()
 
 
 def load_running(path: Path) -> Connection:

@@ -15,6 +15,7 @@ from hsm_pool.cli.common.options import EXISTING_FILE, json_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.prompts import confirmed
 from hsm_pool.cli.common.terminal import echo
+from hsm_pool.client import user_directories
 from hsm_pool.node.etcd import etcd_archive, etcd_binary, etcd_package
 
 
@@ -164,6 +165,8 @@ def _build() -> tuple[str, bool]:
 
 
 def _fetch(binary: Path, *, build: bool, packages: bool = True) -> Path:
+    if binary.is_relative_to(user_directories.NO_HOME):  # before a download or build
+        fail("this user has no home directory in which to install etcd", "set XDG_DATA_HOME")
     try:
         etcd_package.fetch(
             binary, lambda line: echo(f"mhsm: {line}", err=True), build=build, packages=packages
