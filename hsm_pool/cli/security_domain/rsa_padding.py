@@ -13,6 +13,8 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 
 from security_domain.private_key import decrypt_oaep, sign_pss
 
+_EXPONENT = 65537
+
 
 def remove_oaep(block: bytes, key_bits: int) -> bytes:
     """Return the message in the result of a raw decryption, or raise ValueError."""
@@ -29,7 +31,14 @@ def add_pss(message: bytes, key_bits: int) -> bytes:
 
 @functools.cache
 def _temporary_key(bits: int) -> rsa.RSAPrivateKey:
-    return rsa.generate_private_key(65537, bits)
+    if bits % 2 == 0:
+        return rsa.generate_private_key(_EXPONENT, bits)
+    # OpenSSL rounds an odd size down. Its primes are large enough that their sizes add up in a product.
+    p = _temporary_key(bits + 1).private_numbers().p
+    q = _temporary_key(bits - 1).private_numbers().p
+    d = rsa.rsa_recover_private_exponent(_EXPONENT, p, q)
+    crt = (rsa.rsa_crt_dmp1(d, p), rsa.rsa_crt_dmq1(d, q), rsa.rsa_crt_iqmp(p, q))
+    return rsa.RSAPrivateNumbers(p, q, d, *crt, rsa.RSAPublicNumbers(_EXPONENT, p * q)).private_key()
 
 
 def _public_operation(key: rsa.RSAPrivateKey, block: bytes) -> bytes:

@@ -101,6 +101,16 @@ def test_raw_rsa_with_the_padding_equals_oaep_and_pss(officers):
     )
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("bits", [2049, 2051])
+def test_pss_fits_a_key_of_an_odd_size(bits):
+    key = rsa_padding._temporary_key.__wrapped__(bits)
+    assert key.key_size == bits
+    block = rsa_padding.add_pss(b"message", bits)
+    signature = pow(int.from_bytes(block), key.private_numbers().d, key.public_key().public_numbers().n)
+    key.public_key().verify(signature.to_bytes(len(block)), b"message", PSS, hashes.SHA256())
+
+
 def test_a_plan_with_a_pin_is_not_displayed(tmp_path):
     (tmp_path / "plan").write_text(PLAN.format(f"'{URI}&pin-value=hunter2'"))
     ended = CliRunner().invoke(mhsm, ["ceremony", "run", str(tmp_path / "plan"), "--dry-run"])
