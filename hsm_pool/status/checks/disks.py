@@ -15,11 +15,17 @@ from hsm_pool.status.rows import PartitionStatus
 
 _LOST: Final = "the disk of its store member is lost or outdated: the member stays down until it is replaced"
 _MAJORITY: Final = 2
-_DEFRAGMENT: Final = Step(words("etcdctl defrag --cluster"), "with the cluster's endpoints and certificates:")
+_DEFRAGMENT: Final = Step(
+    words("etcdctl defrag --cluster --command-timeout=120s"), "with the cluster's endpoints and certificates:"
+)
 _DISARM: Final = (
     Step(text="free space in the external etcd cluster, and compact its history", manual=Manual.SPACE),
     _DEFRAGMENT,
     Step(words("etcdctl alarm disarm")),
+)
+_AWAIT_DISARM: Final = (
+    Step(words("mhsm status --watch"), "the partitions try to free space and disarm it:", manual=Manual.WAIT),
+    Step(words("mhsm help trouble"), "if the alarm remains, raise the quota", manual=Manual.SPACE),
 )
 _FREE_SPACE: Final = Step(
     words("mhsm help trouble"), "raise the quota, or delete and purge unused keys", manual=Manual.SPACE
@@ -35,7 +41,7 @@ def alarms(observed: Observations) -> Iterator[Finding]:
     elif any(row.store_alarm for row in rows):
         message = "etcd has reached its quota: its NOSPACE alarm blocks all writes, including lease renewals"
         # The partitions disarm the alarm of their own members.
-        steps: tuple[Step, ...] = _DISARM if observed.health.has_external_store else ()
+        steps: tuple[Step, ...] = _DISARM if observed.health.has_external_store else _AWAIT_DISARM
         effect = Effect.WRITES_FAIL if observed.serving else Effect.ALL_CALLS_FAIL
         yield Finding(Code.STORE_ALARM, message, effect, None, steps)
     elif any(row.store_full for row in rows):
