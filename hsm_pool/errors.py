@@ -448,6 +448,8 @@ class CeremonyState(StateError):
     """
 
     reason = "CEREMONY_STATE"
+    COMPLETE: ClassVar[str] = "CEREMONY_COMPLETE"
+    """The ``cause`` metadata if the request's attempt has already succeeded."""
 
 
 class RestoreState(StateError):

@@ -749,6 +749,17 @@ def get_ceremony() -> Call[security_domain_pb2.Ceremony | None]:
     )
 
 
+def is_ceremony_complete(attempt_id: bytes) -> Call[bool]:
+    """The result is also False if the partition has restarted since, or runs 1.6 or earlier."""
+    return Call(
+        stubs.security_domain_service,
+        "GetCeremony",
+        security_domain_pb2.GetCeremonyRequest(),
+        "slow_read",
+        lambda response: attempt_id in response.completed_attempt_ids,
+    )
+
+
 def cancel_ceremony(attempt_id: bytes) -> Call[None]:
     request = message(security_domain_pb2.CancelCeremonyRequest, attempt_id=attempt_id)
     return _ceremony("CancelCeremony", request, lambda _: None)

@@ -23,7 +23,7 @@ DOWNLOAD: Final = (
         manual=Manual.OFFICERS,
     ),
     Step(
-        words("mhsm security-domain init-recovery --security-domain FILE --output attempt.json"),
+        words("mhsm security-domain upload --security-domain FILE --attempt-output attempt.json"),
         "to recover a lost pool, do not download a new security domain; use the lost pool's file:",
         manual=Manual.OFFICERS,
     ),

@@ -28,9 +28,10 @@ from hsm_pool.cli.common.terminal import echo, warn
 from hsm_pool.cli.keys.key_output import resource
 from hsm_pool.client import backups
 from hsm_pool.client.builders import backup_calls
+from hsm_pool.client.connection import NoConnection, PoolElsewhere, PoolStarting
 from hsm_pool.client.locations import Location, open_location
 from hsm_pool.client.pool import Pool
-from hsm_pool.errors import RestoreState
+from hsm_pool.errors import NotActivated, RestoreState
 from hsm_pool.status import restores
 from hsm_pool.status.findings import as_text
 from hsm_pool.tools.harness.interruption import interruptible
@@ -104,7 +105,43 @@ def create(output: str, partition: int | None, common: CommonOptions) -> None:
 )
 @as_administrator
 def check(location: str, domain_file: Path | None, common: CommonOptions) -> None:
-    """Check whether a backup can be restored in this pool and in a recovery, without changing anything."""
+    """Check whether a backup can be restored in this pool and in a recovery, without changing anything.
+
+    If no pool is running or activated, --security-domain is only compared with the backup's manifest.
+    """
+    try:
+        _check_in_pool(location, domain_file, common)
+    except (NoConnection, NotActivated) as error:
+        if domain_file is None or isinstance(error, PoolStarting | PoolElsewhere):
+            raise
+        _check_without_pool(location, domain_file, common)
+
+
+def _check_without_pool(location: str, domain_file: Path, common: CommonOptions) -> None:
+    source = backups.locate(location)
+    manifest = backups.manifest_of(source)
+    recovery_check.compare_without_pool(domain_file, manifest)
+    with progress_bars(as_json=common.as_json) as progress:
+        backups.verify_parts(source, manifest, progress)
+    warn(
+        "no pool is active, so the manifest's authenticity and the backup key were not verified; "
+        "the file of a cancelled ceremony can have the same pool and generation"
+    )
+    common.report(
+        {
+            "keys": json.loads(manifest)["keys"],
+            "keys_replaced": 0,
+            "has_unreadable_versions": _warn_if_unreadable(source),
+            "recovery_verified": False,
+            "not_verified": ["manifest", "backup_key"],
+            **_manifest_summary(manifest),
+        },
+        text=f"the backup is complete, and names the pool and generation of {domain_file}",
+        next_steps="to verify the rest, upload that file to a new pool, and check again\nmhsm help recovery",
+    )
+
+
+def _check_in_pool(location: str, domain_file: Path | None, common: CommonOptions) -> None:
     with common.connect() as pool, progress_bars(as_json=common.as_json) as progress:
         source = backups.locate(location)
         manifest = backups.manifest_of(source)
@@ -232,5 +269,5 @@ def _report_restore(state: backup_pb2.Restore, common: CommonOptions, text: str)
 
 
 def _manifest_summary(manifest: bytes) -> dict[str, Any]:
-    fields = json.loads(manifest)  # the pool has checked it
+    fields = json.loads(manifest)  # its structure was checked
     return {name: fields[name] for name in ("backup_id", "source_pool_id", "created", "sequence")}

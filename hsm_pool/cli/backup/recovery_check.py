@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from hsm_pool.cli.common.exit_codes import fail
+from hsm_pool.cli.common.file_kinds import FileKind, reject_other_kind
 from hsm_pool.cli.common.input_files import errors_for_file, read_json
 from hsm_pool.cli.common.terminal import warn
 from hsm_pool.errors import BackupRefused
@@ -35,12 +36,32 @@ def verify(checked: CheckRestoreResponse, generation: int, domain_file: Path | N
     return checked.recoverable
 
 
-def _compare(domain_file: Path, backup_public_key: bytes, generation: int) -> None:
+def compare_without_pool(domain_file: Path, manifest: bytes) -> None:
+    """Fail unless the manifest names the file's security domain and generation."""
+    from hsm_pool.partition.backup import bundle  # slow to import
+
+    fields = bundle.unverified_fields(manifest)
+    domain = _read(domain_file)
+    if (domain.pool_id, domain.generation) != (fields["security_domain_pool_id"], fields["generation"]):
+        fail(
+            f"a recovery with {domain_file} cannot restore this backup: the file is of generation "
+            f"{domain.generation} of pool {domain.pool_id}, and the backup of generation "
+            f"{fields['generation']} of pool {fields['security_domain_pool_id']}",
+            "mhsm help backup",
+        )
+
+
+def _read(domain_file: Path) -> container.SecurityDomainFile:
+    reject_other_kind(domain_file, FileKind.SECURITY_DOMAIN)
     content = read_json(domain_file, DOCUMENT_BYTES_MAX)
     if azure_document.is_document(content):
         fail(f"{domain_file} must be in the pool's own format: Azure's does not show the backup key")
     with errors_for_file(domain_file):
-        domain = container.parse(content)
+        return container.parse(content)
+
+
+def _compare(domain_file: Path, backup_public_key: bytes, generation: int) -> None:
+    domain = _read(domain_file)
     if domain.backup_public_key == backup_public_key:
         return
     reason = "the file has another backup key"

@@ -18,6 +18,7 @@ import click
 from cryptography import x509
 
 from hsm_pool.cli.common.exit_codes import QUORUM, VERIFICATION, fail
+from hsm_pool.cli.common.file_kinds import FileKind, reject_other_kind
 from hsm_pool.cli.common.files import write_new
 from hsm_pool.cli.common.input_files import errors_for_file, fail_on_parse_error, read_bounded, read_value
 from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, partition_option
@@ -146,6 +147,7 @@ def trust_fingerprints(ceremony: security_domain_pb2.Ceremony, data_dir: Path) -
 
 
 def read_attempt(path: Path) -> Attempt:
+    reject_other_kind(path, FileKind.ATTEMPT)
     with fail_on_parse_error(path, "is not an attempt file", "begin a ceremony: mhsm security-domain --help"):
         content = read_value(path, container.FILE_BYTES_MAX)
         partition = int(content["partition"])
@@ -196,8 +198,8 @@ def restart_hint(attempt: Attempt) -> str:
     }
     command = commands.get(attempt.purpose, "--help")
     if attempt.new_pool and attempt.exchange_public_key:
-        command += f" --security-domain {quote(DOMAIN_FILE)}"
-    if attempt.purpose == submission.RECOVERY and attempt.partition:  # it may have the newest data
+        command = f"upload --security-domain {quote(DOMAIN_FILE)} --attempt-output NEW-ATTEMPT.json"
+    elif attempt.purpose == submission.RECOVERY and attempt.partition:  # it may have the newest data
         command += f" --partition {attempt.partition}"
     if attempt.all_new_officers:
         command += " --all-new-officers"
@@ -316,6 +318,7 @@ def common_name(certificate_der: bytes) -> str:
 def certificates(paths: Iterable[Path]) -> list[bytes]:
     ders: list[bytes] = []
     for path in paths:
+        reject_other_kind(path, FileKind.PEM)
         with errors_for_file(
             path, "give the officer's PEM certificate, with an RSA key of at least 2048 bits"
         ):

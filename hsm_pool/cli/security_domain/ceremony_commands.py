@@ -437,7 +437,14 @@ def _read_answers(path: Path, plan: Plan) -> dict[str, Any]:
         fail(
             f"{path}: confirm must have one answer for each of {len(plan.steps)} steps", "", exit_codes.USAGE
         )
-    return {"parameters": {name: str(value) for name, value in parameters.items()}, "confirm": confirm}
+    values = {name: str(value) for name, value in parameters.items()}
+    try:
+        for parameter in plan.parameters:
+            if parameter.name in values:
+                _check_parameter(parameter, values[parameter.name])
+    except PlanRefused as error:
+        fail(f"{path}: {error}", "mhsm ceremony run --help", exit_codes.USAGE)
+    return {"parameters": values, "confirm": confirm}
 
 
 def _dry_run(plan: Plan, answers: Mapping[str, Any], data_dir: Path, *, as_json: bool) -> None:

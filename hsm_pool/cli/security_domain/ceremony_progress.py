@@ -124,8 +124,12 @@ def await_handover(pool: Pool, ceremony: security_domain_pb2.Ceremony) -> None:
 
 
 def completion_hints(ceremony: security_domain_pb2.Ceremony) -> str:
-    if ceremony.new_pool:
+    return hints_after(purpose(ceremony), new_pool=ceremony.new_pool)
+
+
+def hints_after(completed_purpose: str, *, new_pool: bool) -> str:
+    if new_pool and completed_purpose == "recovery":
         return "mhsm backup restore --from BACKUP"
-    if ceremony.purpose == security_domain_pb2.CEREMONY_PURPOSE_NEW_GENERATION:
+    if completed_purpose == "new_generation":
         return "existing backups belong to the old generation\nmhsm backup create --output DIRECTORY"
     return "mhsm status"

@@ -8,6 +8,7 @@ from pathlib import Path
 import click
 
 from hsm_pool.cli.common.exit_codes import QUORUM, fail
+from hsm_pool.cli.common.file_kinds import FileKind, reject_other_kind
 from hsm_pool.cli.common.input_files import errors_for_file, read_json
 from hsm_pool.cli.common.options import EXISTING_FILE, json_option
 from hsm_pool.cli.common.output import report
@@ -77,6 +78,7 @@ def check_share(
     The command needs no pool, writes no file and prints no secret. It lists what one share cannot prove. The
     exit code is 4 if the key opens no valid share.
     """
+    reject_other_kind(domain_file, FileKind.SECURITY_DOMAIN)
     file = read_json(domain_file, DOCUMENT_BYTES_MAX)
     is_azure = azure_document.is_document(file)
     with errors_for_file(domain_file):

@@ -9,12 +9,15 @@ from __future__ import annotations
 
 import os
 import time
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import NoReturn
 
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.options import CommonOptions
 from hsm_pool.cli.security_domain.attempts import Attempt, describe_expiry, restart_hint
-from hsm_pool.cli.security_domain.ceremony_progress import next_command
+from hsm_pool.cli.security_domain.ceremony_progress import hints_after, next_command
+from hsm_pool.client import calls
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import CeremonyState, MHSMError, PermissionDenied
 from hsm_pool.partition.attestation.verifier import unverified_claims
@@ -27,6 +30,8 @@ def require_in_progress(attempt: Attempt, common: CommonOptions) -> None:
     with common.connect() as pool, suppress(PermissionDenied):
         ceremony = pool.get_ceremony(attempt.partition)
         if ceremony is None or ceremony.attempt_id != attempt.attempt_id:
+            if pool.call(calls.is_ceremony_complete(attempt.attempt_id), attempt.partition):
+                _fail_as_complete(attempt)
             fail(
                 f"this attempt has ended: {_cause(attempt, pool)}",
                 f"mhsm security-domain status\n{restart_hint(attempt)}",
@@ -38,6 +43,25 @@ def require_in_progress(attempt: Attempt, common: CommonOptions) -> None:
                 f"{next_command(ceremony)}\n{restart_hint(attempt)}",
                 reason=CeremonyState.reason,
             )
+
+
+@contextmanager
+def explain_if_complete(attempt: Attempt) -> Iterator[None]:
+    """Handle another officer completing the quorum after :func:`require_in_progress`."""
+    try:
+        yield
+    except CeremonyState as error:
+        if error.metadata.get("cause") == CeremonyState.COMPLETE:
+            _fail_as_complete(attempt)
+        raise
+
+
+def _fail_as_complete(attempt: Attempt) -> NoReturn:
+    fail(
+        "this attempt has ended: it is complete, and needs no more shares",
+        hints_after(attempt.purpose, new_pool=attempt.new_pool),
+        reason=CeremonyState.COMPLETE,
+    )
 
 
 def _cause(attempt: Attempt, pool: Pool) -> str:
@@ -54,4 +78,4 @@ def _cause(attempt: Attempt, pool: Pool) -> str:
         return f"{partition} was patched or upgraded after it began"
     if current.boot_count != before.boot_count:
         return f"{partition} restarted after it began"
-    return f"it was completed, cancelled, or aborted by {partition}"
+    return f"it was cancelled or aborted, or {partition} has no record of its completion"

@@ -14,6 +14,7 @@ import click
 from cryptography.hazmat.primitives.asymmetric import rsa
 
 from hsm_pool.cli.common.exit_codes import USAGE, Failure, fail
+from hsm_pool.cli.common.file_kinds import FileKind, reject_other_kind
 from hsm_pool.cli.common.home_paths import expand_home
 from hsm_pool.cli.common.input_files import errors_for_file, read_bounded, read_undecoded_text
 from hsm_pool.cli.common.prompts import has_terminal
@@ -260,6 +261,7 @@ class KeyFile:
         self._prompt = prompt
         self.path = path
         self._passwords = passwords or PasswordFiles()
+        reject_other_kind(path, FileKind.PEM)
         self._content = read_bounded(path, officers.FILE_BYTES_MAX)
         self.unencrypted: rsa.RSAPrivateKey | None = None
 

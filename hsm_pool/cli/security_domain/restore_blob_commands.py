@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 import click
 
 from hsm_pool.cli.common.exit_codes import QUORUM, fail
+from hsm_pool.cli.common.file_kinds import FileKind, reject_other_kind
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import errors_for_file, read_json
 from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, CommonOptions, common_options
@@ -36,7 +37,7 @@ from hsm_pool.cli.security_domain.ceremony_progress import (
     describe_result,
     submit_share,
 )
-from hsm_pool.cli.security_domain.ended_attempts import require_in_progress
+from hsm_pool.cli.security_domain.ended_attempts import explain_if_complete, require_in_progress
 from hsm_pool.cli.security_domain.evidence_files import AnchorOptions, Anchors, anchor_options
 from hsm_pool.cli.security_domain.officer_keys import (
     OFFICER_FILE,
@@ -49,6 +50,7 @@ from hsm_pool.cli.security_domain.officer_keys import (
     password_file_option,
 )
 from hsm_pool.cli.security_domain.token_uri import TokenUri
+from hsm_pool.errors import InvalidField
 from security_domain import container
 from security_domain.azure import document as azure_document
 from security_domain.azure.items import DOCUMENT_BYTES_MAX
@@ -103,6 +105,7 @@ def restore_blob(
     refuse_existing(output)
     click.echo("warning: a quorum of officers' keys is on this machine; prefer submit-share", err=True)
     attempt = read_attempt(attempt_file)
+    reject_other_kind(azure_file, FileKind.SECURITY_DOMAIN)
     document = read_json(azure_file, DOCUMENT_BYTES_MAX)
     _reject_native_file(azure_file, document, attempt.partition)
     exchange = attempt.exchange_certificate_der
@@ -213,8 +216,9 @@ def _upload_blob(attempt_file: Path, blob_file: Path, common: CommonOptions) -> 
             f"{blob_file} is a security-domain file, not a restore blob",
             "create the blob from it\nmhsm security-domain restore-blob --help",
         )
+    reject_other_kind(blob_file, FileKind.RESTORE_BLOB, reason=InvalidField.reason)
     require_in_progress(attempt, common)
-    with common.connect() as pool, errors_for_file(blob_file):
+    with common.connect() as pool, errors_for_file(blob_file), explain_if_complete(attempt):
         ceremony = pool.upload_restore_blob(attempt.partition, attempt.attempt_id, blob)
         await_unlocked(pool, ceremony)
     common.report(
@@ -233,6 +237,6 @@ def _reject_native_file(path: Path, content: bytes, partition: int) -> None:
         f"{path} is a security-domain file in the simulator's own format, which needs no restore blob",
         "start the recovery again with this file; then a quorum of officers submit their shares\n"
         f"mhsm security-domain cancel --partition {partition}\n"
-        f"mhsm security-domain init-recovery --security-domain {quote(path)} "
-        f"--output new-attempt.json\n{submit_share(Path('new-attempt.json'), path)}",
+        f"mhsm security-domain upload --security-domain {quote(path)} "
+        f"--attempt-output new-attempt.json\n{submit_share(Path('new-attempt.json'), path)}",
     )

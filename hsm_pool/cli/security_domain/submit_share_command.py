@@ -10,6 +10,7 @@ from pathlib import Path
 import click
 
 from hsm_pool.cli.common.exit_codes import QUORUM, Failure, fail
+from hsm_pool.cli.common.file_kinds import FileKind, reject_other_kind
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import errors_for_file, read_json
 from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, CommonOptions, common_options
@@ -30,7 +31,7 @@ from hsm_pool.cli.security_domain.attempts import (
     require_valid_purpose,
     to_document,
 )
-from hsm_pool.cli.security_domain.ended_attempts import require_in_progress
+from hsm_pool.cli.security_domain.ended_attempts import explain_if_complete, require_in_progress
 from hsm_pool.cli.security_domain.evidence_files import AnchorOptions, Anchors, anchor_options
 from hsm_pool.cli.security_domain.officer_keys import (
     OFFICER_FILE,
@@ -44,7 +45,7 @@ from hsm_pool.cli.security_domain.officer_keys import (
     password_file_option,
 )
 from hsm_pool.client.connection import NoConnection
-from hsm_pool.errors import EvidenceRefused, MHSMError
+from hsm_pool.errors import EvidenceRefused, MHSMError, ShareRefused
 from mhsm.security_domain.v1 import security_domain_pb2
 from security_domain import container, submission
 from security_domain.azure import document as azure_document
@@ -137,8 +138,9 @@ def submit_share(
             )
         if passwords.files:
             raise click.UsageError("--password-file needs --officer-key")
-        submitted = read_json(submission_file, submission.SUBMISSION_BYTES_MAX)
         require_own_pool(attempt_file, attempt, common.data_dir)
+        reject_other_kind(submission_file, FileKind.SUBMISSION, exit_code=QUORUM, reason=ShareRefused.reason)
+        submitted = read_json(submission_file, submission.SUBMISSION_BYTES_MAX)
         require_in_progress(attempt, common)
         _confirm([f"exchange key: {words(attempt.exchange_public_key)}", *_purpose_lines(attempt)], yes=yes)
     else:
@@ -169,7 +171,7 @@ def submit_share(
             f"--submission {quote(output)}",
         )
         return
-    with common.connect() as pool:
+    with common.connect() as pool, explain_if_complete(attempt):
         if attempt.disk:
             ceremony = recovered_disk.submit(pool, attempt.partition, attempt.attempt_id, submitted, common)
             if ceremony.complete:
@@ -203,6 +205,7 @@ def _make_submission(
 
     The files are checked before ``confirm`` is called. Nothing is decrypted until it returns.
     """
+    reject_other_kind(domain_file, FileKind.SECURITY_DOMAIN, _DOMAIN_FILE_HINT)
     file = read_json(domain_file, DOCUMENT_BYTES_MAX, _DOMAIN_FILE_HINT)
     binding = (attempt.attempt_id, attempt.exchange_public_key, attempt.purpose, attempt.detail)
     if azure_document.is_document(file):

@@ -9,6 +9,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from urllib.parse import quote, unquote_to_bytes
 
+from hsm_pool.common.printable import first_unprintable
+
 _SCHEME = "pkcs11:"
 _LENGTH_MAX = 4096
 _ATTRIBUTES = (
@@ -87,8 +89,10 @@ def parse(text: str) -> TokenUri:
     """Raise ValueError if the URI is malformed, or has an attribute that would not be enforced."""
     text = text.strip()
     reject_pin(text)
-    if len(text) > _LENGTH_MAX or not text.isprintable():
+    if len(text) > _LENGTH_MAX:
         raise ValueError(f"a PKCS #11 URI must be at most {_LENGTH_MAX} printable characters")
+    if character := first_unprintable(text):
+        raise ValueError(f"a PKCS #11 URI must be printable, but contains {character}")
     if re.search(r"%(?![0-9a-fA-F]{2})", text):
         raise ValueError("in a PKCS #11 URI, '%' must be followed by two hexadecimal digits")
     path, _, query = text[len(_SCHEME) :].partition("?")

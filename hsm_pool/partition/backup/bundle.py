@@ -161,8 +161,15 @@ def open_manifest(manifest: bytes, pool_id: str, key_of: KeyOf) -> Manifest:
         BackupRefused: The manifest is malformed, was changed, or belongs to another security domain.
     """
     try:
-        fields = parse_object(manifest, BACKUP_MANIFEST_BYTES_MAX, _FIELDS, form=FORMAT)
-        return _verify_manifest(fields, pool_id, key_of, FORMAT)
+        return _verify_manifest(unverified_fields(manifest), pool_id, key_of, FORMAT)
+    except InvalidFile:
+        raise BackupRefused(_REFUSED) from None
+
+
+def unverified_fields(manifest: bytes) -> dict[str, Any]:
+    """Parse a manifest without verifying its MAC. Raise BackupRefused if it is malformed."""
+    try:
+        return parse_object(manifest, BACKUP_MANIFEST_BYTES_MAX, _FIELDS, form=FORMAT)
     except OtherVersion as other:
         raise BackupRefused(f"unsupported format version: the backup was {other}") from None
     except InvalidFile:

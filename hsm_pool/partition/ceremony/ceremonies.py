@@ -90,6 +90,10 @@ class Ceremonies:
                 return None
             return attempt.snapshot(superseded=attempt.is_superseded(self._partition.status.header))
 
+    def completed_ids(self) -> tuple[bytes, ...]:
+        """Return the latest attempts that have succeeded. This does not wait for a share in progress."""
+        return tuple(self._attempts.completed_ids.copy())
+
     def download(
         self, certificates_der: list[bytes], required: int, request_id: str, lifetime_seconds: int = 0
     ) -> Ceremony:
@@ -335,6 +339,7 @@ class Ceremonies:
             attempt.complete = True
             try:
                 complete(self._partition, attempt, result, requester)
+                self._attempts.completed_ids.append(attempt.attempt_id)
             finally:
                 self._attempts.end()
         return attempt.snapshot()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 import time
+from collections import deque
 from dataclasses import dataclass
 from enum import IntEnum
 
@@ -24,6 +25,7 @@ from mhsm.pool.v1 import pool_pb2
 from mhsm.record.v1 import record_pb2
 from security_domain.azure import transfer_key
 
+_COMPLETED_IDS_MAX = 16
 ATTEMPT_ID_BYTES = 16
 IN_PROGRESS = "a ceremony is in progress on this partition; finish it or cancel it first"
 
@@ -167,6 +169,7 @@ class Attempts:
         self._lock = lock
         self.current: Attempt | None = None
         """The active attempt. If it is read without the lock, it may already have ended."""
+        self.completed_ids: deque[bytes] = deque(maxlen=_COMPLETED_IDS_MAX)
 
     def close(self) -> None:
         """Abort the ceremony in progress and wait for its timer thread to exit."""
@@ -265,6 +268,8 @@ class Attempts:
                 f"attempt_id must be {ATTEMPT_ID_BYTES} bytes, got {len(attempt_id)}", field="attempt_id"
             )
         attempt = self.live()
+        if attempt_id in self.completed_ids:
+            raise CeremonyState("this attempt has ended: it is complete", cause=CeremonyState.COMPLETE)
         if attempt is None or attempt.attempt_id != attempt_id:
             raise CeremonyState(
                 "this attempt has ended: no ceremony with this attempt ID is in progress on this partition"

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
+from hsm_pool.cli import main
+from tests.selection import full_only
 from tests.support.in_process.pool import InProcessPool
 from tests.support.running_pool import mhsm
 
@@ -29,3 +33,31 @@ def test_the_check_fails_for_a_changed_or_missing_part(api_pool: InProcessPool, 
     missing = mhsm(*check, check=False)
     assert (missing.returncode, missing.stdout) == (1, "")
     assert "part-00000 is missing" in missing.stderr
+
+
+@pytest.mark.parametrize("has_new_pool", [False, full_only(True)])
+def test_a_file_is_compared_with_a_backup_without_an_active_pool(
+    api_pool, make_api_pool, tmp_path, has_new_pool
+):
+    backup = tmp_path / "backup"
+    mhsm("backup", "create", "--output", str(backup), "--data-dir", str(api_pool.directory))
+    directory = make_api_pool().directory if has_new_pool else tmp_path / "lost"
+
+    def check(**changes):
+        file = tmp_path / "domain.json"
+        file.write_text(json.dumps(json.loads(api_pool.file) | changes))
+        options = [f"--from={backup}", f"--security-domain={file}", f"--data-dir={directory}", "--json"]
+        return CliRunner().invoke(main.mhsm, ["backup", "check", *options])
+
+    matched = check()
+    assert matched.exit_code == 0, matched.stderr
+    assert json.loads(matched.stdout)["recovery_verified"] is False
+    assert "were not verified" in matched.stderr
+    failures = {"of generation 9": check(generation=9), "of pool other": check(pool_id="other")}
+    (backup / "part-00000").write_bytes(b"changed")
+    failures["does not match its digest"] = check()
+    (backup / "manifest.json").write_text("{}")
+    failures["the backup was changed"] = check()
+    for message, result in failures.items():
+        assert result.exit_code == 1
+        assert message in result.stderr

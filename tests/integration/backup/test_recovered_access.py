@@ -119,7 +119,7 @@ def test_no_hint_prevents_the_recovery_and_the_restore_returns_the_same_access(
     ]
     for command in restores:
         (step,) = suggested(run(new, command, code=3))
-        assert step.startswith("mhsm security-domain init-recovery ")
+        assert step.startswith("mhsm security-domain upload ")
     assert "security-domain download" in run(new, "key list", code=3).stderr
 
     run(new, "security-domain upload --security-domain sd.json --attempt-output attempt.json")

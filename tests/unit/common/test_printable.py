@@ -5,8 +5,10 @@ from __future__ import annotations
 import json
 
 import pytest
+from click.testing import CliRunner
 
 from fabric_controller import settings
+from hsm_pool.cli.main import mhsm
 from hsm_pool.cli.pool.programs.dotenv_format import dotenv_line
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.services.pipeline import values
@@ -43,3 +45,11 @@ def test_spaces_and_joiners_are_preserved(use, character):
 def test_a_rejected_character_is_named(use, code):
     with pytest.raises((PlanRefused, InvalidField), match=rf"U\+{code}"):
         TEXTS[use](f"a{chr(int(code, 16))}b")
+
+
+def test_an_invalid_answer_names_the_answers_file(tmp_path):
+    answers = tmp_path / "answers.json"
+    answers.write_text(json.dumps({"parameters": {"officer_a": "a\u200bb"}}))
+    result = CliRunner().invoke(mhsm, ["ceremony", "run", "recovery", "--dry-run", "--answers", str(answers)])
+    assert result.exit_code == 2
+    assert f"{answers}: parameter officer_a" in result.stderr

@@ -88,6 +88,7 @@ class SecurityDomainService:
             ceremony=self._message(ceremony) if ceremony else None,
             generation=generation,
             officer_certificates_der=certificates,
+            completed_attempt_ids=self._domain.completed_ids(),
         )
 
     def CancelCeremony(

@@ -38,6 +38,7 @@ class SecurityDomain:
         self._ceremonies = ceremonies
         self._one_step = UnverifiedDownload(partition, ceremonies)
         self.current = ceremonies.current
+        self.completed_ids = ceremonies.completed_ids
         self.init_recovery = ceremonies.init_recovery
         self.verify = ceremonies.verify
         self.cancel = ceremonies.cancel

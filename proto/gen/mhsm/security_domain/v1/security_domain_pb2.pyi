@@ -695,6 +695,7 @@ class GetCeremonyResponse(_message.Message):
     CEREMONY_FIELD_NUMBER: _builtins.int
     GENERATION_FIELD_NUMBER: _builtins.int
     OFFICER_CERTIFICATES_DER_FIELD_NUMBER: _builtins.int
+    COMPLETED_ATTEMPT_IDS_FIELD_NUMBER: _builtins.int
     generation: _builtins.int
     """The generation of the security domain in force, or 0 if the pool has none."""
     @_builtins.property
@@ -705,16 +706,21 @@ class GetCeremonyResponse(_message.Message):
     def officer_certificates_der(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """The certificates of its officers."""
 
+    @_builtins.property
+    def completed_attempt_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """The last 16 attempts that succeeded at this partition since it started."""
+
     def __init__(
         self,
         *,
         ceremony: Global___Ceremony | None = ...,
         generation: _builtins.int = ...,
         officer_certificates_der: _abc.Iterable[_builtins.bytes] | None = ...,
+        completed_attempt_ids: _abc.Iterable[_builtins.bytes] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["ceremony", b"ceremony"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ceremony", b"ceremony", "generation", b"generation", "officer_certificates_der", b"officer_certificates_der"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ceremony", b"ceremony", "completed_attempt_ids", b"completed_attempt_ids", "generation", b"generation", "officer_certificates_der", b"officer_certificates_der"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
