@@ -35,6 +35,8 @@ class Keyspace:
     """The member ID and type of each active alarm."""
     unmet: list[tuple[bytes, bytes]] = field(default_factory=list)
     """The keys and values that the log's failed transactions expected. They reveal a gap before them."""
+    unreadable_bytes: int = 0
+    """How much data follows the log's last whole record."""
 
     def apply(self, request: InternalRaftRequest) -> None:
         """Apply a request as etcd would. Partitions write only with transactions."""
@@ -77,8 +79,9 @@ def read_member(store: Path) -> Keyspace:
     if keyspace.values:
         remedy = f"; {database} can be recovered alone, without the changes that only the log had"
     with _reading(store / "member" / "wal", remedy):
-        for request in wal.requests(store, keyspace.applied_index):
-            keyspace.apply(request)
+        requests, keyspace.unreadable_bytes = wal.read(store, keyspace.applied_index)
+    for request in requests:
+        keyspace.apply(request)
     return keyspace
 
 

@@ -38,6 +38,7 @@ class Disk:
     digests: dict[int, bytes] = field(default_factory=dict)
     """Those of the transactions in its log ring, by sequence number."""
     last_active_ms: int = 0
+    unreadable_bytes: int = 0
 
 
 def read_newest(
@@ -61,7 +62,8 @@ def read_newest(
         disks.append(disk)
         on_read(disk)
     if newest is None:
-        raise Unusable("; ".join(str(disk.problem) for disk in disks))
+        worst = min(disks, key=lambda disk: isinstance(disk.problem, _NoData))
+        raise Unusable(f"no disk can be recovered: {worst.problem}")
     chosen, copy = newest
     for disk in disks:
         _require_included(disk, chosen)
@@ -112,7 +114,8 @@ def _read(store: Path, pool_id: str) -> tuple[Disk, DiskCopy]:
         raise Unusable(f"{store} is damaged: {error}") from None
     sequence = copy.head.sequence
     digests = disk_copy.log_digests(values, sequence)
-    return Disk(store, None, pool_id, sequence, digests, disk_copy.last_active_ms(values)), copy
+    active_ms = disk_copy.last_active_ms(values)
+    return Disk(store, None, pool_id, sequence, digests, active_ms, content.unreadable_bytes), copy
 
 
 def _require_included(disk: Disk, chosen: Disk) -> None:

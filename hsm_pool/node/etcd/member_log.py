@@ -77,9 +77,14 @@ def advance(data_directory: Path, mark: LogMark | None) -> LogMark | None:
     return LogMark(start.segment, end, checksum)
 
 
+def segments(data_directory: Path) -> list[Path]:
+    """Return the log's files, oldest first. Raise OSError."""
+    files = (data_directory / "member" / "wal").iterdir()
+    return sorted(path for path in files if _SEGMENT_NAME.fullmatch(path.name))
+
+
 def _newest_segment(data_directory: Path) -> Path:
-    segments = (data_directory / "member" / "wal").iterdir()
-    newest = max((path for path in segments if _SEGMENT_NAME.fullmatch(path.name)), default=None)
+    newest = max(segments(data_directory), default=None)
     if newest is None:
         raise FileNotFoundError
     return newest

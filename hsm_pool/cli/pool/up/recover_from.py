@@ -96,9 +96,21 @@ def _read(source: Source) -> Chosen:
             echo(f"  {disk.problem}", err=True)
             return
         digest = disk.digests[disk.sequence]
-        disks.append({"path": str(disk.path), "sequence": disk.sequence, "head_digest": digest.hex()})
+        disks.append(
+            {
+                "path": str(disk.path),
+                "sequence": disk.sequence,
+                "head_digest": digest.hex(),
+                "unreadable_bytes": disk.unreadable_bytes,
+            }
+        )
         echo(f"  {disk.path}: transaction {disk.sequence}{_last_active(disk)}", err=True)
         echo(f"    {words_of_digest(digest)}", err=True)
+        if disk.unreadable_bytes:
+            warn(
+                f"its log ends with {disk.unreadable_bytes} unreadable bytes: an interrupted write, which "
+                "was not acknowledged, or damage, which can hide later changes"
+            )
 
     echo("reading the last change of each disk", err=True)
     pool_id = (source.recover_pool_id or "").replace("-", "").lower()
