@@ -13,6 +13,7 @@ from hsm_pool.client import region_pair
 from hsm_pool.client.connection import Connection
 from hsm_pool.client.pool import Pool
 from hsm_pool.common import held_faults
+from hsm_pool.data_directory import pool_files
 from hsm_pool.node.files import damage
 from hsm_pool.node.process_control import partition_states, process_facts
 from hsm_pool.status import ceremonies, diagnosis, firmware, process_failures, redundancy, restores
@@ -79,6 +80,7 @@ def read_files(connection: Connection) -> Files:
         firmware.read(directory),
         near_expiry(Path(connection.client_ca_file)),
         min(filter(None, servers), default=None),
+        pool_files.recovers_disk(directory),
     )
 
 

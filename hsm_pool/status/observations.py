@@ -37,6 +37,7 @@ class Files:
     ca_expiry: date | None = None
     """Like ``server_expiry``, it is set only if that date is near or past."""
     server_expiry: date | None = None
+    recovers_disk: bool = False
 
     def node_of(self, file: Damage) -> int | None:
         """Return None for a file that the nodes share, or that belongs to a nested pool."""

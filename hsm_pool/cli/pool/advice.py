@@ -46,6 +46,9 @@ def _lines(connection: Connection, report: Report) -> Iterator[_Line]:
 def _command_lines(connection: Connection, step: Step) -> Iterator[_Line]:
     """Only a command for this data directory gets this command's options."""
     command = shlex.join(step.command)
+    if "--recover-from" in step.command:  # it creates another directory
+        yield _Line(command, is_command=True)
+        return
     if step.machine is not None and not connection.partitions[step.machine].is_here:
         host = connection.partitions[step.machine].endpoint.rpartition(":")[0]
         yield _Line(f"on machine {step.machine} ({host}):")

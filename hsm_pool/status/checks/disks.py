@@ -6,7 +6,6 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from hsm_pool.errors import Cause
-from hsm_pool.status import remedies
 from hsm_pool.status.checks import repairs
 from hsm_pool.status.checks.nodes import is_cut_off
 from hsm_pool.status.findings import Code, Effect, Finding, Manual, Step, words
@@ -70,11 +69,7 @@ def rolled_back_store(observed: Observations) -> Iterator[Finding]:
             )
             steps = (repairs.fabric(observed, f"replace {node}", text, discards_data=True),)
     elif len(ahead) < len(observed.rows):
-        text = (
-            "do not replace a partition; stop each machine, copy its data directory, "
-            'and follow "If an older image has voted"'
-        )
-        steps = (Step(words("mhsm help machines"), text, manual=Manual.REVIEW),)
+        steps = repairs.disk_recovery(observed, [node], "do not replace a partition; ")
     effect = Effect.STALE_DATA if observed.serving else Effect.ALL_CALLS_FAIL
     yield Finding(Code.STORE_ROLLED_BACK, message, effect, node, steps)
 
@@ -105,18 +100,18 @@ def lost_majority(observed: Observations) -> Iterator[Finding]:
     rows = observed.rows
     lost = [row for row in rows if row.store_disk_lost]
     named = ", ".join(str(row.index) for row in lost)
+    steps = repairs.disk_recovery(observed, (row.index for row in rows))
     if outdated := _disks_to_accept(observed):
         message = f"the disks of partitions {named} are outdated, so etcd has no majority"
-        steps = tuple(step for node in outdated for step in _accept_loss(node))
         yield Finding(Code.DISKS_OUTDATED, message, Effect.ALL_CALLS_FAIL, outdated[0], steps)
     elif len(lost) >= _MAJORITY and not observed.serving:
         # An outdated disk that does not respond, or is about to, would complete a majority.
         if observed.is_one_machine or all(row.responds for row in lost):
             message = f"the disks of partitions {named} are lost, so the pool cannot be repaired"
-            yield Finding(Code.POOL_LOST, message, Effect.ALL_CALLS_FAIL, None, (remedies.RECOVER,))
+            yield Finding(Code.POOL_LOST, message, Effect.ALL_CALLS_FAIL, None, steps)
     elif all(row.has_bad_data for row in rows):
         message = "all partitions are quarantined, which neither a restart nor a replacement repairs"
-        yield Finding(Code.POOL_LOST, message, Effect.ALL_CALLS_FAIL, None, (remedies.RECOVER,))
+        yield Finding(Code.POOL_LOST, message, Effect.ALL_CALLS_FAIL, None, steps)
 
 
 def _disks_to_accept(observed: Observations) -> list[int]:
@@ -127,17 +122,6 @@ def _disks_to_accept(observed: Observations) -> list[int]:
         return []
     outdated.sort(key=lambda row: row.saved_sequence or 0, reverse=True)
     return [row.index for row in outdated[:missing]]
-
-
-def _accept_loss(node: int) -> tuple[Step, ...]:
-    text = (
-        f"keep a copy of each machine's data directory, and let the older disk of machine {node} vote again; "
-        "changes that no voting disk has are then lost:"
-    )
-    return (
-        Step(words("mhsm down"), text, node, discards_data=True),
-        Step(words(f"mhsm up --accept-loss nodes/{node}/store"), machine=node, discards_data=True),
-    )
 
 
 def _newest(rows: Sequence[PartitionStatus]) -> PartitionStatus:

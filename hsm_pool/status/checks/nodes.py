@@ -167,11 +167,25 @@ def is_cut_off(row: PartitionStatus) -> bool:
 
 
 def unreachable_partitions(observed: Observations) -> Iterator[Finding]:
-    for row in filter(is_cut_off, observed.rows):
+    silent = list(filter(is_cut_off, observed.rows))
+    for row in silent:
+        steps = _reach(observed, row)
+        if row is silent[-1] and not observed.is_one_machine and row.cause != PROXIED:
+            steps += _if_gone(observed, silent)
         message = f"partition {row.index}: {row.reason}"
-        yield Finding(
-            Code.PARTITION_UNREACHABLE, message, observed.node_effect, row.index, _reach(observed, row)
+        yield Finding(Code.PARTITION_UNREACHABLE, message, observed.node_effect, row.index, steps)
+
+
+def _if_gone(observed: Observations, silent: list[PartitionStatus]) -> tuple[Step, ...]:
+    remaining = [row for row in observed.rows if row not in silent]
+    if observed.serving or sum(not row.store_disk_lost for row in remaining) > 1:
+        text = (
+            "if a machine or its disk will not return, do not run mhsm up in an empty directory: restore "
+            'the copy of its identity first ("Restore a lost machine")'
         )
+        return (Step(words("mhsm help machines"), text, manual=Manual.FILES),)
+    condition = "if two intact machines will not return at their addresses, "
+    return repairs.disk_recovery(observed, (row.index for row in remaining or silent), condition)
 
 
 def _reach(observed: Observations, row: PartitionStatus) -> tuple[Step, ...]:

@@ -98,6 +98,8 @@ def _activate(observed: Observations) -> tuple[Step, ...]:
         return ()
     if any(row.cause == Cause.DOWNLOADED_OVER_REST.name for row in observed.rows):
         return (remedies.POLL,)
+    if observed.files.recovers_disk:
+        return (remedies.UPLOAD_FOR_DISK,)
     return remedies.DOWNLOAD
 
 
@@ -151,16 +153,17 @@ def too_many_damaged(observed: Observations) -> Iterator[Finding]:
     failed_elsewhere = [
         row.index for row in observed.rows if not (row.is_here or repairs.works(observed, row))
     ]
+    recovery = repairs.disk_recovery(observed, (row.index for row in observed.rows))
     steps: tuple[Step, ...]
     if len(damaged) > 1:
         message = f"partitions {named} must be replaced, but a replacement needs two intact nodes"
-        steps = (_BACK_UP_NOW, remedies.RECOVER)
+        steps = (_BACK_UP_NOW, *recovery)
     elif failed_elsewhere and not repairs.is_damaged(damaged[0]):
         # Each of two machines may see only its own damage, and would keep referring to the other.
         other = failed_elsewhere[0]
         message = f"partition {named} cannot be replaced until node {other} works"
         text = f"only if partition {other} cannot be replaced either, {_BACK_UP_NOW.text}"
-        steps = (repairs.status_on(other), replace(_BACK_UP_NOW, text=text), remedies.RECOVER)
+        steps = (repairs.status_on(other), replace(_BACK_UP_NOW, text=text), *recovery)
     else:
         return
     yield Finding(Code.CANNOT_REPLACE, message, Effect.LESS_REDUNDANCY, None, steps)

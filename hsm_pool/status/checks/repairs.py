@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from hsm_pool.common.health.member_health import MemberHealth
 from hsm_pool.errors import Cause
 from hsm_pool.node.files import table
-from hsm_pool.status.findings import Step, words
+from hsm_pool.status.findings import Manual, Step, words
 from hsm_pool.status.observations import Observations
 from hsm_pool.status.process_failures import FAILURES_SHOWN
 from hsm_pool.status.rows import PartitionStatus
@@ -72,3 +74,27 @@ def replacement(observed: Observations, node: int, text: str = "") -> tuple[Step
         drain = fabric(observed, f"drain {node}", text)
         return drain, fabric(observed, f"replace {node}", "then replace it instead of resuming it:")
     return (fabric(observed, f"replace {node}", text),)
+
+
+def disk_recovery(observed: Observations, nodes: Iterable[int], condition: str = "") -> tuple[Step, ...]:
+    """Return the way out of every state that a replacement cannot repair. ``nodes`` may have data."""
+    text = (
+        f"{condition}stop the pool and keep all data directories: one disk and a quorum of officers recover "
+        "the keys in a new pool"
+    )
+    if observed.is_one_machine:
+        source = "ETCD_SNAPSHOT" if observed.health.has_external_store else "DATA_DIRECTORY"
+        command = f"mhsm up --recover-from {source} --data-dir NEW_DIRECTORY"
+    else:
+        sources = " ".join(f"--recover-from DIRECTORY_OF_MACHINE_{node}" for node in nodes)
+        addresses = " ".join(f"--address HOST_{row.index}" for row in observed.rows)
+        command = f"mhsm machines create {sources} {addresses} --output-dir NEW_DIRECTORY"
+    if observed.attended:
+        command += " --attended"
+    return (
+        Step(words("mhsm help recovery"), text, manual=Manual.OFFICERS),
+        Step(words(command), manual=Manual.OFFICERS),
+        Step(
+            text="use a backup only if no disk can be recovered", manual=Manual.OFFICERS, discards_data=True
+        ),
+    )

@@ -162,7 +162,7 @@ def test_g2_an_isolated_issuer_does_not_serve_a_locked_out_administrator(site):
 
 def test_g3_a_stolen_machine_can_neither_join_nor_read_the_new_pool(site):
     """The new pool takes the place of the old one, at the same addresses, and serves the other tests."""
-    backup, *recovery = documented("A stolen machine or new addresses")
+    backup, *recovery = documented("A stolen machine")
     signature = "signer --algorithm ES256 --file hosts0"
     site.run(f"mhsm crypto sign {signature} --output signature")
     site.hosts.power_off(0)

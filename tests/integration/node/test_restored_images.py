@@ -1,9 +1,8 @@
-"""Copies from different moments can be restored with the commands that the status prints."""
+"""Copies from different moments can still be restored in place, as release 1.6 documented."""
 
 from __future__ import annotations
 
 import json
-import re
 
 import pytest
 
@@ -17,7 +16,6 @@ pytestmark = [pytest.mark.pool, pytest.mark.full, pytest.mark.timeout(900)]
     ("is_running", "first_to_start"), [(False, (2,)), (True, (0, 1))], ids=["stopped", "running"]
 )
 def test_the_newest_of_three_images_is_chosen_with_one_command(tmp_path, is_running, first_to_start):
-    """Follows "Images from different moments" in machines.md."""
     with LoopbackMachines(tmp_path) as machines:
         machines.create()
         machines.up(*ALL)
@@ -28,20 +26,26 @@ def test_the_newest_of_three_images_is_chosen_with_one_command(tmp_path, is_runn
             until(lambda: machines.node(1).process_ids["store_member"], 60, "member 1 starts")
         machines.boot(*set(ALL) - set(first_to_start))
 
-        advice = until(
-            lambda: re.search(r"next: mhsm up (--accept-loss nodes/(\d)/store)", machines.status().stderr),
-            60,
-            machines.status,
-        )
+        def outdated():
+            findings = json.loads(machines.status("--json").stdout)["findings"]
+            return [each["node"] for each in findings if each["code"] == "DISKS_OUTDATED"]
+
         # If members 1 and 2 briefly formed a majority, all partitions have caught up, so either will do.
-        chosen = int(advice[2])
+        (chosen,) = until(outdated, 60, machines.status)
         assert chosen in ({0, 1} if is_running else {1})
         other = 1 - chosen
         assert not json.loads(machines.status("--json").stdout)["outage"]["permanent"]
         machines.run(f"mhsm down --data-dir {machines.directory(chosen)}")
-        (started,) = machines.up(chosen, options=advice[1])
+        (started,) = machines.up(chosen, options=f"--accept-loss nodes/{chosen}/store")
+        assert f"the etcd member of machine {other} does not respond" in started.stderr
         assert "all changes that neither disk has are lost" in started.stderr
         machines.await_states("SERVING", [chosen, 2])
+        assert machines.node(other).store_disk_lost
+        at = f"--data-dir {machines.directory(other)}"
+        machines.run(f"mhsm down {at}")
+        rejected = machines.run(f"mhsm up --accept-loss nodes/{other}/store {at}", codes=(1,))
+        assert f"mhsm-fabric replace {other}" in rejected.stderr
+        machines.up(other)
         assert machines.node(other).store_disk_lost
         assert machines.follow_remedies()[-1] == f"mhsm-fabric replace {other}"
         for index in ALL:

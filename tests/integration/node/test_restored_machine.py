@@ -143,7 +143,7 @@ def test_a_new_pool_starts_with_two_machines_and_admits_the_third_with_a_majorit
 
 @pytest.mark.full
 def test_an_image_that_only_an_absent_machine_can_detect_is_rejected_when_it_returns(tmp_path):
-    """Follows "If an older image has voted" in machines.md."""
+    """The rescue that release 1.6 documented still works."""
     lost, newest, lagging = ALL
     with LoopbackMachines(tmp_path) as machines:
         machines.create()
@@ -167,7 +167,7 @@ def test_an_image_that_only_an_absent_machine_can_detect_is_rejected_when_it_ret
         until(lambda: machines.rows()[newest]["ahead_of_store"], 60, "the partitions disagree")
         status = machines.status()
         assert f"partition {newest} has applied the newest data" in status.stdout
-        assert "next: mhsm help machines" in status.stderr
+        assert f"create --recover-from DIRECTORY_OF_MACHINE_{newest} --address" in status.stderr
         assert "mhsm-fabric" not in status.stderr
 
         machines.power_off(*ALL)

@@ -107,9 +107,7 @@ def follow(incident, site, tasks, **options):
     ending = operator.follow()
     if ending not in endings:
         raise WrongAdvice(f"the steps end in {ending.value}: {operator.actions}")
-    if ending is Ending.EARLIER_BACKUP:
-        return
-    for index in ALL if ending is Ending.HEALTHY else [None]:
+    for index in [None] if ending is Ending.BACKUP else ALL:
         with site.client(index) as client:
             assert {key.name.split("/")[1] for key in client.list_keys()} >= site.keys
     if ending is Ending.BACKUP:

@@ -19,13 +19,14 @@ _PATIENCE_SECONDS = 60
 _POLL_SECONDS = 0.5
 _ACTIONS_MAX = 12
 _WORK = {"CEREMONY_IN_PROGRESS", "RESTORE_IN_PROGRESS"}
+_FOR_OFFICERS = {"LOCKED", "NOT_ACTIVATED", "POOL_LOST", "DISKS_OUTDATED", "STORE_ROLLED_BACK"}
 _DOWN = ["mhsm", "down"]
 
 
 class Ending(Enum):
     HEALTHY = "a failure tolerance of 1"
     BACKUP = "a backup"
-    EARLIER_BACKUP = "a recovery from an earlier backup"
+    NEW_POOL = "a recovery from one disk"
 
 
 class WrongAdvice(AssertionError):
@@ -110,7 +111,7 @@ class Operator:
 
     def _can_follow(self, code, steps):
         """A step for a person that the state does not need may still be shown while a process restarts."""
-        is_routine = code in {"LOCKED", "NOT_ACTIVATED", "POOL_LOST"} and steps[0]["manual"] == "OFFICERS"
+        is_routine = code in _FOR_OFFICERS and steps[0]["manual"] == "OFFICERS"
         return (
             not steps[0]["manual"]
             or is_routine
@@ -132,6 +133,11 @@ class Operator:
         for finding in findings:
             self._check(finding)
         for finding in findings:
+            if self._site.gone and finding["code"] == "PARTITION_UNREACHABLE":
+                # The person knows that the machines will not return, and skips to that alternative.
+                if steps := [each for each in finding["steps"] if each["manual"] == "OFFICERS"]:
+                    return "POOL_LOST", steps
+                continue
             code = finding["code"]
             step = finding["steps"][0]
             if step["manual"] == "WAIT" or (finding["effect"] == "NONE" and code not in self._tasks):
@@ -175,7 +181,8 @@ class Operator:
         step = steps[0]
         command = step["command"]
         if command == ["mhsm", "help", "recovery"]:
-            return Ending.EARLIER_BACKUP
+            self._site.recover(steps[1]["command"])
+            return Ending.NEW_POOL
         if command == _DOWN:  # if it needs a decision, the person agrees
             self._run(step)
             self._run(steps[1])  # the next status could only say that the pool is stopped

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import re
+import shutil
 import subprocess
 from contextlib import ExitStack, contextmanager
 
@@ -25,6 +27,8 @@ class ThreeMachines(LoopbackMachines):
         self.attended = attended
         self.keys = {"first"}
         """The names of the acknowledged keys."""
+        self.gone = False
+        """Whether the machines that are off will not return."""
         self.cleanup = ExitStack()
 
     def __exit__(self, *_):
@@ -51,6 +55,22 @@ class ThreeMachines(LoopbackMachines):
         (self.home / "attempt.json").unlink(missing_ok=True)
         self.use(command)
         self.submit_shares("attempt.json", 2)
+
+    def recover(self, command):
+        """Run the status's command with real values. The new pool takes the old one's path."""
+        self.power_off(*[index for index in ALL if supervisor_process_id(self.directory(index))])
+        shutil.rmtree(self.home / "lost", ignore_errors=True)
+        (self.home / "hsm").rename(self.home / "lost")
+        line = re.sub(r"HOST_(\d)", r"127.0.0.1\1", " ".join(command))
+        line = line.replace("DIRECTORY_OF_MACHINE_", "lost/machine-").replace("DATA_DIRECTORY", "lost/pool")
+        new = f"hsm --first-port {ports.free_ports(12)[0]}" if self.has_machines else "hsm/pool"
+        self.run(line.replace("NEW_DIRECTORY", new))
+        self.up(*ALL)
+        self.await_states("PROVISIONED")
+        self.unlock(
+            "mhsm security-domain upload --security-domain security-domain.json --attempt-output attempt.json"
+        )
+        self.await_states("SERVING")
 
     def submit_shares(self, attempt, count, domain="security-domain.json"):
         for officer in range(1, count + 1):

@@ -137,6 +137,11 @@ def switch_off(count, site, rng):
     site.power_off(*rng.sample(ALL, count))
 
 
+def lose_machines(count, site, rng):
+    switch_off(count, site, rng)
+    site.gone = True
+
+
 def damage_file(name, way, site, rng):
     index = rng.choice(ALL)
     file = site.node_directory(index) / name
@@ -282,19 +287,6 @@ def let_an_image_vote(site, _):
     site.up(lost, lagging)
     site.await_states("SERVING")
     site.up(newest)
-
-    def follow_the_guide(steps):
-        assert steps[0]["command"] == ["mhsm", "help", "machines"]
-        site.power_off(*ALL)
-        copy(image, site.directory(lost))
-        site.up(lost, options=f"--accept-loss nodes/{lost}/store")
-        site.up(newest)
-        site.await_states("SERVING", [newest])
-        shutil.rmtree(site.home / "DIRECTORY", ignore_errors=True)
-        site.use("mhsm backup create --output DIRECTORY")
-        return Ending.BACKUP
-
-    return {"STORE_ROLLED_BACK": follow_the_guide}
 
 
 def copy_while_running(count, site, rng):
@@ -503,7 +495,7 @@ _THREE = {"sites": (ThreeMachines,)}
 _UNATTENDED = {"attended": (False,)}
 _IN_PROCESS = {"sites": (InProcess,), "attended": (True,)}
 _EXTERNAL = {"sites": (ExternalStore,), **_UNATTENDED}
-_LOSSY = {"may_discard": True, "endings": (Ending.HEALTHY, Ending.BACKUP)}
+_RECOVERED = {"endings": (Ending.NEW_POOL,)}
 _STATES = (
     _fault("drain-partition", "DRAINED", Stage.NEEDS_HEALTHY_POOL),
     _fault("lost-disk", "DISK_LOST", Stage.DAMAGE, damages="store"),
@@ -551,21 +543,21 @@ _STATES = (
         "images-while-stopped",
         partial(restore_staggered_images, is_running=False),
         "DISKS_OUTDATED",
-        may_discard=True,
+        **_RECOVERED,
         **_THREE,
     ),
     State(
         "images-while-running",
         partial(restore_staggered_images, is_running=True),
         "DISKS_OUTDATED",
-        **_LOSSY,
+        **_RECOVERED,
         **_THREE,
     ),
     State(
         "image-has-voted",
         let_an_image_vote,
         "STORE_ROLLED_BACK",
-        endings=(Ending.BACKUP,),
+        **_RECOVERED,
         **_THREE,
         **_UNATTENDED,
     ),
@@ -585,7 +577,18 @@ _STATES = (
         **_ONE,
         **_UNATTENDED,
     ),
-    State("two-disks-lost", lose_two_disks, "POOL_LOST", endings=(Ending.EARLIER_BACKUP,), may_discard=True),
+    State("two-disks-lost", lose_two_disks, "POOL_LOST", **_RECOVERED),
+    *(
+        State(
+            name,
+            partial(lose_machines, count),
+            "PARTITION_UNREACHABLE",
+            **_RECOVERED,
+            **_THREE,
+            **_UNATTENDED,
+        )
+        for name, count in (("two-machines-gone", 2), ("new-addresses", 3))
+    ),
     State("replacement-abandoned", interrupt_replacement, "REPLACEMENT_UNFINISHED", **_ONE),
     State("faulty-canary", patch_a_faulty_canary, "FIRMWARE_FAULTY", **_ONE, **_UNATTENDED),
     State("corruption-alarm", raise_corruption_alarm, "STORE_CORRUPT", **_ONE),

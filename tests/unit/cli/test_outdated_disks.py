@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import itertools
 import json
+from contextlib import nullcontext
 
 import pytest
 
 from hsm_pool.cli.common.exit_codes import Failure
-from hsm_pool.cli.pool.up import damaged_files
+from hsm_pool.cli.pool.up import damaged_files, outdated_disk
+from hsm_pool.common.network import probes
 from tests.support import member_logs
 from tests.support.loopback_machines import LoopbackMachines
 
@@ -27,3 +30,22 @@ def test_accepting_a_loss_needs_this_machines_log(tmp_path):
     record = json.loads((node / "store-member.json").read_text())
     assert (record["admission"], record["rejected"]) == (2, False)
     assert record["counter"] > 10**12
+
+
+@pytest.mark.slow
+def test_a_loss_needs_a_silent_member_and_consent(tmp_path, monkeypatch, capsys):
+    LoopbackMachines(tmp_path).create()
+    directory = tmp_path / "hsm/machine-2"
+    member_logs.create(directory / "nodes/2/store")
+    for silent, reply in itertools.product(([], [0], [1], [0, 1]), (True, False, "no terminal")):
+
+        def find_faults(endpoints, *_, silent=silent):
+            return {endpoints[index]: probes.ConnectionFault.REFUSED for index in silent}
+
+        monkeypatch.setattr(probes, "find_faults", find_faults)
+        monkeypatch.setattr("sys.stdin.isatty", lambda reply=reply: reply != "no terminal")
+        monkeypatch.setattr(outdated_disk, "confirmed", lambda *_, reply=reply: reply is True)
+        with nullcontext() if silent and reply else pytest.raises(Failure):
+            damaged_files.check_before_start(directory, [directory / "nodes/2/store"])
+        printed = capsys.readouterr().err
+        assert [index for index in range(3) if f"machine {index} does not respond" in printed] == silent

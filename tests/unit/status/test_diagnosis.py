@@ -91,7 +91,7 @@ CASES = {
     Code.STORE_CORRUPT: (observe({"cause": "STORE_CORRUPT"}), "mhsm help trouble"),
     Code.STORE_ALARM: (observe(*[ALARM] * 3, health=Redundancy(has_external_store=True)), Manual.SPACE),
     Code.STORE_ROLLED_BACK: (observe("ahead"), "mhsm-fabric replace 0"),
-    Code.DISKS_OUTDATED: (observe("outdated", "outdated", "no lease", machines=3), "mhsm down"),
+    Code.DISKS_OUTDATED: (observe("outdated", "outdated", "no lease", machines=3), "mhsm help recovery"),
     Code.POOL_LOST: (observe("empty", "empty", "no lease"), "mhsm help recovery"),
     Code.FIRMWARE_FAULTY: (observe("faulty"), "mhsm-fabric status"),
     Code.NOT_ACTIVATED: (observe(*["inactive"] * 3), "mhsm security-domain download"),
@@ -196,8 +196,9 @@ def test_the_newest_outdated_disks_are_chosen(order, sequences, lost_count, chos
     ]
     observed = observe(*nodes, machines=3)
     findings = diagnose(observed)
-    chosen = [step.machine for step in steps_of(findings) if "--accept-loss" in step.command]
-    assert chosen == [order.index(age) for age in chosen_ages]
+    named = [finding.node for finding in findings if finding.code is Code.DISKS_OUTDATED]
+    assert named == [order.index(age) for age in chosen_ages[:1]]
+    assert sum(step.command.count("--recover-from") for step in steps_of(findings)) == 3 * (lost_count > 1)
     assert find_outage(observed, findings).permanent == (lost_count > 1 and not chosen_ages)
 
 
@@ -222,6 +223,16 @@ def test_an_alarm_is_not_blamed_on_the_members_or_the_keys():
     assert advice(observe(*[ALARM] * 3))[0] == WAIT  # the partitions disarm their own members
 
 
+@pytest.mark.parametrize("order", list(itertools.permutations(range(3))), ids=str)
+def test_the_advice_covers_machines_that_will_not_return(order):
+    def advised(*nodes):
+        return "\n".join(advice(observe(*(nodes[position] for position in order), machines=3)))
+
+    assert advised("off", "serving", "serving").endswith("mhsm help machines")
+    survivor = f"create --recover-from DIRECTORY_OF_MACHINE_{order.index(0)} --address"
+    assert advised("no lease", "off", "off").count(survivor) == 1
+
+
 def test_a_member_that_has_recovered_is_not_replaced_again():
     exiting = observe("serving", {"failures": {"store_member": 4}}, health=health("store_member"))
     assert advice(exiting) == ["mhsm-fabric drain 1", "mhsm-fabric replace 1"]
@@ -238,7 +249,7 @@ def test_a_damaged_file_beside_another_damaged_node_ends_in_a_backup(other):
     observed = observe(
         "off", other, files=damaged("nodes/0/partition/incarnation"), health=health("store_member")
     )
-    assert advice(observed) == ["mhsm backup create --output DIRECTORY", "mhsm help recovery"]
+    assert advice(observed)[:2] == ["mhsm backup create --output DIRECTORY", "mhsm help recovery"]
 
 
 def test_a_machine_that_sees_only_its_own_damage_first_refers_to_the_other():
@@ -246,7 +257,7 @@ def test_a_machine_that_sees_only_its_own_damage_first_refers_to_the_other():
     files = damaged("nodes/0/partition/incarnation")
     assert advice(observe(own, machines=3, files=files)) == ["mhsm-fabric replace 0"]
     findings = diagnose(observe(own, machines=3, files=files, health=health("store_member")))
-    first, second, _ = steps_of(each for each in findings if each.code is Code.CANNOT_REPLACE)
+    first, second, *_ = steps_of(each for each in findings if each.code is Code.CANNOT_REPLACE)
     assert steps_of(findings)[0] == first
     assert (first.command, first.machine) == (("mhsm", "status"), 1)
     assert second.command[:3] == ("mhsm", "backup", "create")

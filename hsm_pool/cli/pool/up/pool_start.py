@@ -335,7 +335,10 @@ class PoolStart:
     def _await_ports(self) -> None:
         endpoints = ports.endpoints_in(self._directory)
         if foreign := ports.first_foreign(endpoints):
-            raise NotStarted(f"{foreign} is not an address of this machine", _OWN_DIRECTORY)
+            moved = (
+                "if the machines have new addresses, recover their disks in a new pool\nmhsm help recovery"
+            )
+            raise NotStarted(f"{foreign} is not an address of this machine", f"{_OWN_DIRECTORY}\n{moved}")
         rest_port = ports.rest_port(self._directory)
         if rest_port:
             endpoints.append(f"127.0.0.1:{rest_port}")
