@@ -107,6 +107,7 @@ nav:
           - guides/operating/ceremonies.md
           - guides/operating/officer-tokens.md
           - guides/operating/recovery.md
+          - guides/operating/recovery-drill.md
           - guides/operating/azure.md
           - guides/operating/backup.md
           - guides/operating/audit.md

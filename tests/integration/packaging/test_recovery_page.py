@@ -13,7 +13,7 @@ from tests.support import tutorials
 from tests.support.running_pool import ROOT
 from tests.support.unprivileged_machine import MHSM, unprivileged_machine
 
-PAGE = ROOT / "docs/guides/operating/recovery.md"
+PAGE = ROOT / "docs/guides/operating/recovery-drill.md"
 
 
 def test_the_page_is_short_and_uses_the_readmes_program_and_download() -> None:
