@@ -38,6 +38,14 @@ def assert_succeeded(output: str, kinds: tuple[str, ...]) -> None:
     assert not set(kinds) - set(re.findall(r"\d+ ok: (.*)", output))
     assert "checked: rejected step changed nothing" in output
     assert "checked: backup restored in a new pool" in output
+    for state in (
+        "half-done restore",
+        "half-done rotation",
+        "raised floor",
+        "new generation",
+        "second region",
+    ):
+        assert f"checked: disk recovered with a {state}" in output
 
 
 def test_a_sample_of_histories_passes(seed: int) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -73,6 +74,8 @@ def created(
         else:
             create(directory)
         pool = StoredPool(directory)
+        store = pool.data / "nodes/1/store"
+        subprocess.run(["cp", "-aT", "--sparse=always", store, pool.released_disk], check=True)
         pool.hold_ports()
         yield pool
         pool.end()

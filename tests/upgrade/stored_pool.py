@@ -64,6 +64,8 @@ class StoredPool:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         self.data = directory / "mhsm"
+        self.released_disk = directory / "released-disk"
+        """A copy of one node's store, which the current program has not opened."""
         self._held: list[socket.socket] = []
         self._upgraded = False
 

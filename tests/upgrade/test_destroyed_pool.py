@@ -45,16 +45,16 @@ def test_up_and_status_fail_and_the_guide_recovers_the_keys(program_of, tmp_path
     status = mhsm("status", *at, check=False)
     assert status.returncode == 5
     assert "firmware version 2 was installed on partition 2" in status.stdout
-    assert [line for line in status.stderr.splitlines() if "next:" in line] == ["next: mhsm help recovery"]
+    assert next(line for line in status.stderr.splitlines() if "next:" in line) == "next: mhsm help recovery"
     pool.down()
     up = mhsm("up", *["--activate"] * attended, "--json", *at, check=False)
     assert up.returncode == 5, up.stdout + up.stderr
     error = json.loads(up.stderr.splitlines()[-1])["error"]
-    assert (error["reason"], error["next"]) == ("NO_PARTITION_CAN_SERVE", ["mhsm help recovery"])
+    assert (error["reason"], error["next"][0]) == ("NO_PARTITION_CAN_SERVE", "mhsm help recovery")
     assert "firmware version 2" in error["message"]
 
-    page = (ROOT / "docs/guides/operating/trouble.md").read_text()
+    page = (ROOT / "docs/guides/operating/recovery.md").read_text()
     variables = os.environ | {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
-    tutorials.follow(tutorials.section(page, "POOL_LOST"), [], variables, tmp_path)
+    tutorials.follow(tutorials.section(page, "From a backup"), [], variables, tmp_path)
     with pool.client() as client:
         client.verify("keys/signer", "ES256", bytes(32), signature)

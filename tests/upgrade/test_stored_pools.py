@@ -667,6 +667,40 @@ def test_the_transcript_verifies(stored: StoredPool) -> None:
     )
 
 
+def assert_recovered(created: StoredPool, new: StoredPool) -> None:
+    restored = read_objects(new)
+    expected = with_moved_principals(created.content, created.directory, new.directory)
+    assert_same_keys_and_roles(expected, restored)
+    assert lost(expected.get("vaults", {}), restored["vaults"]) == {}
+    if "payment" in new.content:
+        assert_same_payment_responses(new)
+    with new.client() as pool:
+        for entry in new.content["made"]:
+            if entry["what"] in ("encrypt", "wrap"):
+                assert opened(pool, entry) == base64.b64decode(entry["given"]), entry
+
+
+@pytest.mark.full
+@all_pools
+def test_one_disk_recovers_in_a_new_pool(created: StoredPool, tmp_path: Path) -> None:
+    own_officers = created.data / "own-officers"
+    officers = own_officers if (own_officers / "officer-1.key").exists() else created.directory / "officers"
+    shutil.copytree(officers, tmp_path / "officers")
+    shutil.copy(created.directory / "content.json", tmp_path)
+    new = StoredPool(tmp_path)
+    try:
+        new.commands(
+            f"mhsm up --recover-from {created.released_disk}" + " --payment" * ("payment" in new.content),
+            "mhsm security-domain init-recovery --output new.json",
+            "mhsm security-domain fetch-file --output security-domain.json",
+            share("new.json", 2),
+            share("new.json", 3),
+        )
+        assert_recovered(created, new)
+    finally:
+        new.end()
+
+
 @pytest.mark.full
 @attended_pools
 def test_the_full_backup_restores_in_a_new_pool(created: StoredPool, tmp_path: Path) -> None:
@@ -685,15 +719,6 @@ def test_the_full_backup_restores_in_a_new_pool(created: StoredPool, tmp_path: P
             "mhsm backup check --from backup",
             "mhsm backup restore --from backup --yes",
         )
-        restored = read_objects(new)
-        expected = with_moved_principals(new.content, created.directory, tmp_path)
-        assert_same_keys_and_roles(expected, restored)
-        assert lost(expected.get("vaults", {}), restored["vaults"]) == {}
-        if "payment" in new.content:
-            assert_same_payment_responses(new)
-        with new.client() as pool:
-            for entry in new.content["made"]:
-                if entry["what"] in ("encrypt", "wrap"):
-                    assert opened(pool, entry) == base64.b64decode(entry["given"]), entry
+        assert_recovered(created, new)
     finally:
         new.end()

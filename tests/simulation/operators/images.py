@@ -13,7 +13,7 @@ from hsm_pool.partition.firmware.running import Running, running
 from hsm_pool.partition.store import codec
 from tests.simulation import stand_ins
 
-VERSIONS = {"misreading": 1, "miswriting": 2, "sound": 3}
+VERSIONS = {"misreading": 1, "miswriting": 2, "sound": 3, "security-fix": 4}
 AFFECTED = "orders"
 """The faulty images mishandle only the keys whose names have this prefix."""
 _images: dict[int, tuple[Published, bytes]] = {}
@@ -40,11 +40,12 @@ def install(directory: Path) -> None:
         (root / "__init__.py").touch()
     identities = {slots.INSTALLED: Running(slots.INSTALLED, image.SECURITY_VERSION, measure(roots))}
     for version in VERSIONS.values():
-        manifest = image.Manifest(version, image.SECURITY_VERSION)
+        security_version = image.SECURITY_VERSION + (version == VERSIONS["security-fix"])
+        manifest = image.Manifest(version, security_version)
         content = image.build(roots, manifest)
         measurement = measure(roots, manifest.serialise())
         _images[version] = Published(manifest, measurement, len(content)), content
-        identities[version] = Running(version, image.SECURITY_VERSION, measurement)
+        identities[version] = Running(version, security_version, measurement)
     slots.installed_roots = lambda: roots
     update.FirmwareSource = _Source
     for name, module in list(sys.modules.items()):

@@ -33,6 +33,9 @@ class RecordedStore(Store):
                 self.headers.append(PoolHeader.FromString(puts[chain.HEADER_KEY]))
         return result
 
+    def table(self, sequence: int) -> dict[str, bytes]:
+        return self._tables[sequence - 1]
+
     def learn_keys(self, keys: PoolKeys | None) -> None:
         if keys and (self._keys is None or max(keys._keks) > max(self._keys._keks)):
             self._keys = keys
@@ -44,7 +47,7 @@ class RecordedStore(Store):
         if sequence is None:
             sequence = self.sequence
         if sequence not in self._states:
-            values = self._tables[sequence - 1]
+            values = self.table(sequence)
             keys = self._keys.at_epoch(Head.FromString(values[chain.HEAD_KEY]).epoch)
             self._states[sequence] = loading.read_table(keys, values, None).state
         return self._states[sequence]

@@ -15,7 +15,7 @@ from tests.simulation.operators import effects
 from tests.simulation.operators.environment import DISKS
 from tests.simulation.operators.history import History, Step
 from tests.simulation.operators.pool import Layout, Pool
-from tests.simulation.operators.steps import backups, ceremonies, faults, keys, maintenance, regions
+from tests.simulation.operators.steps import backups, ceremonies, disks, faults, keys, maintenance, regions
 from tests.simulation.operators.world import Skipped, World
 from tests.simulation.scheduler import Machine, Scheduler
 
@@ -60,8 +60,13 @@ class Run:
         for pool in world.regions.values():
             effects.check_keyrings(pool, self._known_keys)
         ceremonies.check(world)
+        source = self._scheduler.draw.choice(list(world.regions.values()))
+        if world.link is None and self._scheduler.draw.random() < 0.3:
+            maintenance.raise_floor(world, source)
+        newest = source.store.sequence  # the next check recovers the deleted keys
         keys.check(world)
         backups.check(world)
+        disks.check(world, source, newest)
 
     def _perform(self, step: Step, done: stand_ins.Event) -> None:
         world = self._world

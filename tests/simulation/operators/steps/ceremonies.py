@@ -9,6 +9,7 @@ from typing import Any
 from cryptography.hazmat.primitives.asymmetric import rsa
 
 from hsm_pool import limits
+from hsm_pool.cli.security_domain import recovered_disk
 from hsm_pool.client import calls
 from hsm_pool.client.builders import ceremony_options
 from hsm_pool.common.network.rpc_errors import from_rpc
@@ -105,6 +106,8 @@ def submit(world: World, node: Node, _: str = "") -> str:
     detail = b""
     if ceremony.new_officers:
         detail = submission.officers_digest(ceremony.new_officers, ceremony.new_required)
+    if ceremony.HasField("disk"):
+        detail = recovered_disk.of_message(ceremony.disk).digest
     share = submission.make_submission(
         file,
         _OFFICERS[officer.certificate_der],

@@ -169,6 +169,12 @@ def remove_faulty_images(world: World, pool: Pool) -> None:
     assert pool.journal.work.goal is None, f"a faulty image cannot be removed: {pool.journal.work.halted}"
 
 
+def raise_floor(world: World, pool: Pool) -> None:
+    patch_all(world, pool.nodes[0], "security-fix")
+    world.wait(lambda: _take_step(pool) and not pool.journal.work.running, 120)
+    assert world.wait(pool.serves), f"a partition does not serve after a patch: {pool}"
+
+
 STEPS = {
     "drain": partial(command, Verb.DRAIN),
     "resume": partial(command, Verb.RESUME),

@@ -1,0 +1,177 @@
+"""--recover-from reads all that a log holds, and never falls back to an older disk silently."""
+
+from __future__ import annotations
+
+import copy
+import itertools
+import json
+import os
+import shutil
+from contextlib import suppress
+from types import SimpleNamespace
+
+import pytest
+
+from hsm_pool.cli.common.exit_codes import Failure
+from hsm_pool.cli.pool.up import recover_from, up_command
+from hsm_pool.cli.pool.up.up_options import PoolOptions
+from hsm_pool.node.disk_recovery.keyspace import Unusable
+from hsm_pool.node.disk_recovery.survey import read_newest
+from hsm_pool.node.provisioning.layout import NewPool, provision
+from hsm_pool.partition.backup import disk_copy
+from hsm_pool.partition.store import chain
+from mhsm.etcd.v3 import rpc_pb2, wal_pb2
+from mhsm.record.v1 import record_pb2
+from tests.support import lost_disks, member_logs
+from tests.support.lost_disks import write_log
+from tests.support.running_pool import mhsm
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(scope="module")
+def history(api_pool):
+    with api_pool.client() as client:
+        for name in "abcd":
+            client.create_key(name, key_type="EC", curve="P-256")
+    api_pool.down()
+    return lost_disks.transactions(api_pool)
+
+
+def rival(request):
+    """Return another transaction with the same predecessor."""
+    other = copy.deepcopy(request)
+    puts = {put.key.split(b"/")[3]: put for op in other.txn.success if (put := op.request_put).key}
+    puts[b"log"].value += record_pb2.LogEntry(transaction_id=b"rival").SerializeToString()
+    puts[b"head"].value += record_pb2.Head(digest=chain.value_digest(puts[b"log"].value)).SerializeToString()
+    return other
+
+
+def of_other_pool(requests, pool):
+    moved = (
+        each.SerializeToString().replace(pool.connection.pool_id.encode(), b"f" * 32) for each in requests
+    )
+    return list(map(wal_pb2.InternalRaftRequest.FromString, moved))
+
+
+def alarm(action):
+    return wal_pb2.InternalRaftRequest(alarm=rpc_pb2.AlarmRequest(action=action, alarm=rpc_pb2.NOSPACE))
+
+
+def test_the_newest_disk_is_chosen_in_any_order(history, tmp_path):
+    for number, lengths in enumerate(itertools.product((0, 2, 4), repeat=3)):
+        directory = tmp_path / str(number)
+        for index, length in enumerate(lengths):
+            (directory / f"nodes/{index}").mkdir(parents=True)
+            if length:
+                write_log(directory / f"nodes/{index}/store", history[:length])
+        if not any(lengths):
+            with pytest.raises(Unusable, match="no etcd data"):
+                read_newest([directory])
+            continue
+        listed = []
+        assert read_newest([directory], on_read=listed.append)[1].head.sequence == max(lengths)
+        assert tuple(disk.sequence for disk in listed) == lengths
+
+
+def test_entries_that_etcd_would_not_apply_are_skipped(history, tmp_path):
+    first, second, third = history[:3]
+    logs = {
+        "lost a conflict": ([first, second, rival(second), third], None),
+        "replaced by a new leader": ([first, rival(second), first, second, third], [1, 2, 3, 2, 3]),
+        "rejected": ([first, alarm("ACTIVATE"), rival(second), alarm("DEACTIVATE"), second, third], None),
+    }
+    expected = read_newest([write_log(tmp_path / "plain", history[:3])])[1]
+    for name, log in logs.items():
+        assert read_newest([write_log(tmp_path / name, *log)])[1] == expected, name
+
+
+def test_a_torn_last_write_is_dropped_and_other_damage_is_reported(history, tmp_path):
+    segment = member_logs.segment_of(write_log(tmp_path, history[:3]))
+    content = segment.read_bytes()
+    _, second, last = member_logs.record_offsets(content)[:3]
+    for sector in range(last + 512 - last % 512, len(content.rstrip(b"\0")), 512):
+        for rest in (b"", bytes(512) + content[sector + 512 :]):
+            segment.write_bytes(content[:sector] + rest)
+            assert read_newest([tmp_path])[0].sequence == 2
+    for position in (*range(second, second + 7), *range(second + 16, last - 8, 97)):
+        segment.write_bytes(content[:position] + bytes([content[position] ^ 0x40]) + content[position + 1 :])
+        listed = []
+        with suppress(Unusable):
+            read_newest([tmp_path], on_read=listed.append)
+        assert "is damaged" in str(listed[0].problem) or listed[0].unreadable_bytes
+
+
+def test_the_operator_chooses_if_a_disk_may_have_other_changes(history, api_pool, tmp_path):
+    good = write_log(tmp_path / "good", history[:3])
+    renewal = wal_pb2.InternalRaftRequest()
+    renewal.txn.success.add().request_put.key = f"/mhsm/{api_pool.connection.pool_id}/fresh/0".encode()
+    others = {
+        "histories of .* differ": [history[0], rival(history[1])],
+        "different pools": of_other_pool(history, api_pool),
+        "does not continue its database": [history[0], *history[2:]],
+        "is member/snap/db missing": [renewal, *history[2:]],
+    }
+    for number, (cause, requests) in enumerate(others.items()):
+        for paths in itertools.permutations([good, write_log(tmp_path / str(number), requests)]):
+            with pytest.raises(Unusable, match=f"{cause}.*choose one disk"):
+                read_newest(paths)
+
+
+def test_one_of_several_pools_must_be_named(history, api_pool, tmp_path):
+    write_log(tmp_path, history + of_other_pool(history[:2], api_pool))
+    with pytest.raises(Unusable, match="several pools"):
+        read_newest([tmp_path])
+    with pytest.raises(Unusable, match="does not have pool e"):
+        read_newest([tmp_path], "e" * 32)
+    assert read_newest([tmp_path], "f" * 32)[0].sequence == 2
+
+
+def test_the_partitions_saved_head_shows_what_a_disk_lacks(history, api_pool, tmp_path):
+    saved = api_pool.directory / "nodes/0/partition"
+    applied = max(disk_copy.saved_heads((saved / "head").read_bytes(), api_pool.connection.pool_id))[0]
+    logs = [
+        (history, 0),
+        (history[:2], applied),
+        ([*history[: applied - 1], rival(history[applied - 1])], applied),
+    ]
+    for number, (requests, missing) in enumerate(logs):
+        node = tmp_path / str(number)
+        shutil.copytree(saved, node / "partition")
+        for path in (node, write_log(node / "store", requests)):
+            assert read_newest([path])[1].missing_sequence == missing
+
+
+def test_an_unusable_source_is_named_and_creates_nothing(history, tmp_path):
+    (tmp_path / "empty").mkdir()
+    (tmp_path / "file").write_bytes(os.urandom(20_000))
+    write_log(tmp_path / "new", [wal_pb2.InternalRaftRequest()])
+    write_log(tmp_path / "good", history)
+    causes = {
+        "empty": "has no disk of a pool",
+        "file": "does not begin like an etcd database",
+        "new": "has no activated pool",
+        ".": "needs a new directory",
+        "good --recover-pool-id 1": "does not have pool 1",
+    }
+    commands = ("up --data-dir", "machines create --address a --address b --address c --output-dir")
+    for command, (source, cause) in itertools.product(commands, causes.items()):
+        done = mhsm(*f"{command} target --json --recover-from {source}".split(), cwd=tmp_path, check=False)
+        assert cause in json.loads(done.stderr.splitlines()[-1])["error"]["message"]
+        assert not (tmp_path / "target").exists()
+
+
+def test_the_command_can_be_repeated_only_with_the_same_content(history, tmp_path):
+    old, new = (recover_from.Source((write_log(tmp_path / str(n), history[:n]),)) for n in (2, 3))
+    chosen = recover_from.choose(old, tmp_path / "pool")
+    provision(tmp_path / "pool", NewPool(True, 90, "etcd", disk_copy=chosen.disk_copy))
+    assert recover_from.choose(old, tmp_path / "pool") == chosen
+    with pytest.raises(Failure, match="not created from this disk"):
+        recover_from.choose(new, tmp_path / "pool")
+
+
+def test_the_disks_content_counts_towards_the_needed_space(tmp_path, monkeypatch):
+    usage = SimpleNamespace(total=2**40, free=up_command.pool_start.NEW_POOL_BYTES + 10_000)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
+    with pytest.raises(Failure, match="MiB are needed"):
+        up_command._create_pool(tmp_path / "pool", PoolOptions(), recover_from.Chosen(bytes(10_000), {}))
