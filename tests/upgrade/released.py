@@ -48,6 +48,7 @@ VERSION_1_2 = replace(VERSION_1_0, commit="ee8646ee", version="1.2.0")
 VERSION_1_3 = replace(VERSION_1_0, commit="c55d5a29", version="1.3.0")
 VERSION_1_4 = replace(VERSION_1_0, commit="0f6191ef", version="1.4.0")
 VERSION_1_5 = replace(VERSION_1_0, commit="63844c22", version="1.5.0")
+VERSION_1_6 = replace(VERSION_1_0, commit="e2535436", version="1.6.0")
 RELEASES = (
     FIRST,
     WITH_VAULTS,
@@ -58,6 +59,7 @@ RELEASES = (
     VERSION_1_3,
     VERSION_1_4,
     VERSION_1_5,
+    VERSION_1_6,
 )
 """Before changing a stored format, add the last commit that writes the old one."""
 LATEST = RELEASES[-1]

@@ -6,9 +6,19 @@ import json
 
 import pytest
 
-from tests.upgrade.released import CURRENT, LATEST
+from tests.selection import default_cases
+from tests.upgrade.released import CURRENT, LATEST, VERSION_1_5
 
-pytestmark = pytest.mark.slow
+PROCESSES = {
+    VERSION_1_5: ("node.supervisor", "identity.issuer", "node.link_process"),
+    LATEST: ("node.supervisor.__main__", "cloud.process.server", "node.cloud.link_process"),
+}
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.parametrize(
+        "installed", default_cases(PROCESSES, LATEST), ids=lambda release: release.version
+    ),
+]
 
 LOAD_AS_MAIN = """
 import runpy, sys
@@ -35,17 +45,17 @@ print(json.dumps(late))
 """
 
 
-def test_the_modules_that_a_release_starts_can_be_run(program_of):
-    tree = program_of(LATEST).tree
+def test_the_modules_that_a_release_starts_can_be_run(program_of, installed):
+    tree = program_of(installed).tree
     files = [file for file in tree.glob("hsm_pool/**/*.py") if '__name__ == "__main__"' in file.read_text()]
     started = [".".join(file.relative_to(tree).with_suffix("").parts) for file in files]
-    assert "hsm_pool.node.supervisor" in started
+    assert f"hsm_pool.{PROCESSES[installed][0]}" in started
     assert CURRENT.python("-c", LOAD_AS_MAIN, *started).split() == started
 
 
 @pytest.mark.needs("azure")
-@pytest.mark.parametrize("process", ["node.supervisor", "identity.issuer", "node.link_process"])
-def test_the_late_imports_of_a_running_process_succeed(program_of, tmp_path, process):
-    released = program_of(LATEST)
-    arguments = (f"hsm_pool.{process}", str(released.tree), str(CURRENT.tree))
+@pytest.mark.parametrize("process", range(3), ids=["supervisor", "cloud", "link"])
+def test_the_late_imports_of_a_running_process_succeed(program_of, tmp_path, installed, process):
+    released = program_of(installed)
+    arguments = (f"hsm_pool.{PROCESSES[installed][process]}", str(released.tree), str(CURRENT.tree))
     assert json.loads(released.python("-c", IMPORT_LATE, *arguments, directory=tmp_path))
