@@ -266,6 +266,13 @@ CBC_IV: Final = CompatRule(
     "Send 16 random bytes as iv.",
     "Issue 16175 of azure-sdk-for-net. Azure's response has not been checked.",
 )
+REQUIRED_FIELDS: Final = CompatRule(
+    "required-fields",
+    "Azure's API requires value to decrypt, and host and server_ca_certificates to update the connection to "
+    "an external key manager.",
+    "Send the field, even if it is empty or unchanged.",
+    "The models of Azure's SDK for Python. Azure's response has not been checked.",
+)
 ASSIGNMENT_EXISTS: Final = CompatRule(
     "assignment-exists",
     "A Managed HSM returns 400 (RoleAssignmentExists) if a role assignment is created again, even with the "

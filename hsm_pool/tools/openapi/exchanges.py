@@ -326,6 +326,8 @@ _ROLES: Final = {
                 "properties": request_object(
                     {
                         "roleName": text("Name", minLength=1, maxLength=limits.ROLE_NAME_LENGTH_MAX),
+                    },
+                    {
                         "permissions": items(
                             request_object(
                                 {},
@@ -337,8 +339,6 @@ _ROLES: Final = {
                                 },
                             )
                         ),
-                    },
-                    {
                         "description": text("Role description", maxLength=limits.ROLE_DESCRIPTION_LENGTH_MAX),
                         "assignableScopes": items({"const": WHOLE_POOL}, maxItems=1),
                     },

@@ -396,3 +396,13 @@ def encrypt_with_cbc(azure: Azure, correct: bool) -> None:
     if correct:
         body["iv"] = "A" * 22
     azure.send("POST", "/keys/aes/encrypt", body)
+
+
+@case("required-fields", 400, "required field value")
+def decrypt_an_empty_ciphertext(azure: Azure, correct: bool) -> None:
+    azure.send("POST", "/keys/aes/create", {"kty": "oct-HSM"})
+    encrypted = azure.send("POST", "/keys/aes/encrypt", {"alg": "A256GCM", "value": ""})
+    body = {"alg": "A256GCM", "iv": encrypted["iv"], "tag": encrypted["tag"]}
+    if correct:
+        body["value"] = ""
+    azure.send("POST", "/keys/aes/decrypt", body)

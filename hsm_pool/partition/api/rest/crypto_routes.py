@@ -12,6 +12,7 @@ from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.partition.api.rest import key_documents as documents
 from hsm_pool.partition.api.rest import restrictions
 from hsm_pool.partition.api.rest.call import Response, RestCall, Route
+from hsm_pool.partition.api.rest.compat import contents
 from hsm_pool.partition.core.model import ObjectVersion
 from hsm_pool.partition.services.keys.crypto import Ciphertext, EncryptedData, Plaintext, Use
 from hsm_pool.partition.services.registry import Services
@@ -24,6 +25,7 @@ _KEYS: Final = ("/keys/<name>", "/keys/<name>/<version>")
 class CryptoRoutes:
     def __init__(self, services: Services) -> None:
         self._crypto = services.crypto
+        self._compatibility = services.compatibility
         self._secure_wraps = services.secure_wraps
         self._releases = services.key_releases
 
@@ -50,12 +52,12 @@ class CryptoRoutes:
     def _sign(self, request: RestCall) -> Response:
         body = request.fields()
         use = _use(request, body)
-        outcome = self._crypto.sign(request.call, use, [body.base64url("value")])
+        outcome = self._crypto.sign(request.call, use, [_required(body, "value")])
         return _result_response(request, use, outcome.version, outcome.results[0])
 
     def _verify(self, request: RestCall) -> Response:
         body = request.fields()
-        item = body.base64url("digest"), body.base64url("value")
+        item = _required(body, "digest"), _required(body, "value")
         use = _use(request, body)
         outcome = self._crypto.verify(request.call, use, [item])
         if request.call.vault:
@@ -64,7 +66,7 @@ class CryptoRoutes:
 
     def _encrypt(self, request: RestCall) -> Response:
         body = request.fields(restrictions.ENCRYPTION)
-        item = Plaintext(body.base64url("value"), _additional_data(body), body.base64url("iv"))
+        item = Plaintext(_required(body, "value"), _additional_data(body), body.base64url("iv"))
         use = _use(request, body)
         outcome = self._crypto.encrypt(request.call, use, [item])
         (encrypted,) = outcome.results
@@ -82,13 +84,15 @@ class CryptoRoutes:
         item = Ciphertext(data, _additional_data(body))
         use = _use(request, body)
         outcome = self._crypto.decrypt(request.call, use, [item])
+        if "value" not in body:  # an empty ciphertext was valid, as it can be with AES-GCM
+            contents.report(request, self._compatibility, contents.missing_field("value"))
         return _result_response(request, use, outcome.version, outcome.results[0])
 
     def _wrap_key(self, request: RestCall) -> Response:
         body = request.fields(restrictions.ENCRYPTION)
         _reject_additional_data(body)
         use = _use(request, body)
-        outcome = self._crypto.wrap_key(request.call, use, [body.base64url("value")])
+        outcome = self._crypto.wrap_key(request.call, use, [_required(body, "value")])
         return _result_response(request, use, outcome.version, outcome.results[0])
 
     def _unwrap_key(self, request: RestCall) -> Response:
@@ -119,6 +123,14 @@ class CryptoRoutes:
     def _random_bytes(self, request: RestCall) -> Response:
         data = self._crypto.random_bytes(request.call, request.fields().number("count"))
         return Response({"value": encode(data)})
+
+
+def _required(body: JsonFields, name: str) -> bytes:
+    """Return a field that may be empty but not absent, because the operation could succeed on no data."""
+    data = body.base64url(name)
+    if not data and name not in body:
+        raise body.field_error("must be set", name)
+    return data
 
 
 def _additional_data(body: JsonFields) -> bytes:

@@ -7,6 +7,7 @@ whenever the state has changed, so each valid field of a corrupted request would
 from __future__ import annotations
 
 import base64
+import copy
 import itertools
 import json
 import re
@@ -86,6 +87,17 @@ def paths(value: Any, prefix: tuple[Any, ...] = ()) -> Iterator[tuple[tuple[Any,
         yield from paths(inner, (*prefix, name))
 
 
+def replaced(body: Any, path: tuple[Any, ...], value: Any) -> Any:
+    parent = result = copy.deepcopy(body)
+    for name in path[:-1]:
+        parent = parent[name]
+    if value is ABSENT:
+        del parent[path[-1]]
+    else:
+        parent[path[-1]] = value
+    return result
+
+
 def send(context: Context, request: Valid, session: RestSession | None = None, **options: str) -> Reply:
     method, path = context.route.method, context.path(request.names)
     path += request.names.get("query", "")
@@ -94,6 +106,9 @@ def send(context: Context, request: Valid, session: RestSession | None = None, *
 
 Case = Callable[[Context], Valid]
 CASES: dict[RouteKey, Case] = {}
+DOWNLOAD = RouteKey(False, "POST", "/securitydomain/download")
+UPLOAD = RouteKey(False, "POST", "/securitydomain/upload")
+ABSENT = object()
 HSM, IN_VAULT, BOTH = (False,), (True,), (False, True)
 
 

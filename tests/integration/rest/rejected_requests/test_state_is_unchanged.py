@@ -3,33 +3,31 @@
 from __future__ import annotations
 
 import contextlib
-import copy
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, cast
 
 import pytest
 
-from hsm_pool.common.azure.backup_job import BackupJob
 from hsm_pool.partition.api.rest.resource_routes import ResourceRoutes
 from hsm_pool.partition.api.rest.server import all_routes, all_vault_routes
-from hsm_pool.partition.core.model import VaultRecord
 from hsm_pool.partition.services.registry import Services
 from hsm_pool.tools.openapi.document import StubServices
 from tests.integration.rest.rejected_requests.cases import (
+    ABSENT,
     CASES,
-    EKM_HOST,
-    VAULT,
+    DOWNLOAD,
+    UPLOAD,
     Case,
     Context,
     RouteKey,
     Valid,
     paths,
+    replaced,
     route_id,
     send,
 )
 from tests.support.rest_client import Reply, RestClient, download_body, upload_body
 from tests.support.rest_session import RestSession
-from tests.support.role_tables import GUIDS
 
 pytestmark = pytest.mark.slow
 
@@ -39,9 +37,6 @@ READ_ONLY_OPERATIONS = {
     *("CheckEkmConnection", "ListVaults", "DeleteChildResource", "GetDeploymentSecret"),
 }
 """Operations behind a POST or PUT that store nothing."""
-DOWNLOAD = RouteKey(False, "POST", "/securitydomain/download")
-UPLOAD = RouteKey(False, "POST", "/securitydomain/upload")
-ABSENT = object()
 Send = Callable[[Context, Valid], Reply]
 
 
@@ -73,17 +68,6 @@ def all_values(_: Any) -> Sequence[Any]:
         {},
         {"?": 5},
     )
-
-
-def replaced(body: Any, path: tuple[Any, ...], value: Any) -> Any:
-    parent = result = copy.deepcopy(body)
-    for name in path[:-1]:
-        parent = parent[name]
-    if value is ABSENT:
-        del parent[path[-1]]
-    else:
-        parent[path[-1]] = value
-    return result
 
 
 def corruptions(
@@ -131,47 +115,6 @@ def check_route(
     reply = send(context, valid)
     assert reply.status < 300, reply.value
     assert state() != before, "the valid request must change the state, or the comparisons prove nothing"
-
-
-@pytest.fixture(scope="module")
-def pool(make_api_pool, officers):
-    active = make_api_pool(external_key_manager=EKM_HOST)
-    active.activate(officers, 2)
-    return active
-
-
-@pytest.fixture(scope="module")
-def session(pool) -> Iterator[RestSession]:
-    with contextlib.closing(RestSession(pool, "owner")) as owner:
-        with pool.client("administrator") as administrator:
-            administrator.create_vault(VAULT, administrators=[owner.principal])
-            for role in ("Administrator", "Crypto Officer", "Crypto User"):
-                administrator.create_role_assignment(owner.principal, GUIDS[role], "/")
-        yield owner
-
-
-@pytest.fixture(scope="module")
-def stranger(pool) -> Iterator[RestSession]:
-    with contextlib.closing(RestSession(pool, "stranger")) as caller:
-        yield caller
-
-
-@pytest.fixture
-def state(pool, monkeypatch) -> Callable[[], Any]:
-    """Return a function for the replicated records and the backup jobs that were started."""
-    jobs: list[bytes] = []
-
-    def start_job(_: str, content: bytes) -> tuple[BackupJob, bool]:
-        jobs.append(content)
-        return BackupJob("0" * 32, "InProgress", 0, None, "", "", ""), False
-
-    def records() -> dict[Any, Any]:
-        """Leave out purged vaults, which a background job removes."""
-        found = pool.records().items()
-        return {name: one for name, one in found if not (isinstance(one, VaultRecord) and one.purging)}
-
-    monkeypatch.setattr(pool.servers[0].services.backup_jobs, "_request", start_job)
-    return lambda: (records(), len(jobs))
 
 
 def test_every_mutating_route_has_a_case():

@@ -117,12 +117,27 @@ def check_declared_type(
         curve_matches = not declared.string("crv") or key_documents.curve(declared, key_type) is curve
         if type_matches and curve_matches:
             return
-    key, user_agent = request.select_object().object_id, request.http.headers.get("user-agent", "")
+    key = request.select_object().object_id
     actual = f"{key_type.azure_name} {curve.azure_name}".rstrip()
     message = f"declared the wrong kty or crv for {key.label}, which is an {actual} key"
-    compatibility.record(compat_rules.IMPORT_KEY_TYPE, key.vault, message, user_agent)
-    if compatibility.enforces(compat_rules.IMPORT_KEY_TYPE):
-        raise Violation(compat_rules.IMPORT_KEY_TYPE, message).error()
+    report(request, compatibility, Violation(compat_rules.IMPORT_KEY_TYPE, message))
+
+
+def report(request: RestCall, compatibility: Compatibility, violation: Violation) -> None:
+    """Record a violation that a handler has found, and raise its error in strict mode."""
+    user_agent = request.http.headers.get("user-agent", "")
+    compatibility.record(violation.rule, request.call.vault, violation.message, user_agent)
+    if compatibility.enforces(violation.rule):
+        raise violation.error()
+
+
+def missing_field(name: str) -> Violation:
+    return Violation(compat_rules.REQUIRED_FIELDS, f"omitted the required field {name}")
+
+
+def _ekm_update(request: RestCall, _: Compatibility) -> Iterator[Violation]:
+    body = request.fields()
+    yield from (missing_field(name) for name in ("host", "server_ca_certificates") if name not in body)
 
 
 def with_import_key_expiry(new: NewKey, compatibility: Compatibility) -> NewKey:
@@ -212,6 +227,7 @@ CHECKS: Final[Mapping[str, Check]] = {
     "ImportCertificate": _imported_certificate,
     "CreateRoleAssignment": _role_assignment,
     "CreateRoleDefinition": _role_definition,
+    "UpdateEkmConnection": _ekm_update,
 }
 """The compatibility check for each data plane operation, by operation name. Other operations have no check.
 """
