@@ -259,4 +259,4 @@ def main() -> None:
         if error.filename:
             fail(f"{error.filename}: {error.strerror}", "check that file and its directory")
         _discard_unwritable_output()
-        fail(error.strerror or str(error), "check the destination of standard output")
+        fail(error.strerror or str(error), "check the destination of standard output", definite=False)

@@ -11,6 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TypeVar
 
+from hsm_pool.client import effects
 from hsm_pool.client.builders import backup_calls
 from hsm_pool.client.calls import Call
 from hsm_pool.client.locations import Location, local_path, open_location
@@ -123,6 +124,7 @@ def take(pool: Pool, location: Location, progress: Progress, partition: int | No
         # Record the id before starting, so that a retry can resume after an interruption.
         backup_id = uuid.uuid4().hex
         location.write(STARTED, json.dumps({"backup_id": backup_id, "partition": partition}).encode())
+        effects.record_change()
     snapshot = pool.call(backup_calls.start_backup(backup_id), partition)
     parts, written = snapshot.parts, 0
     for index in range(parts):

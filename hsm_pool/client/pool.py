@@ -14,7 +14,7 @@ from typing import Any, Self, TypeVar, Unpack
 
 import grpc
 
-from hsm_pool.client import key_names, real_clock, stubs
+from hsm_pool.client import effects, key_names, real_clock, stubs
 from hsm_pool.client.calls import ATTEMPT_SECONDS, CALL_SECONDS, LEASE_PAUSE_SECONDS, LEASE_SECONDS, Call
 from hsm_pool.client.connection import Connection, load_running
 from hsm_pool.client.errors import PoolClosed, for_read, from_rpc
@@ -348,6 +348,8 @@ class Pool(Methods):
             response = receive()
         except grpc.RpcError as error:
             raise call.failed(error) from None
+        if not call.is_read_only:
+            effects.record_change()
         return call.parse(response)
 
     def _metadata(self) -> Metadata:

@@ -12,7 +12,7 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any, Final, Literal
 
-from hsm_pool.client import real_clock
+from hsm_pool.client import effects, real_clock
 from hsm_pool.client.waiting import wait_until
 from hsm_pool.common.files.atomic_write import remove_durably, write_atomically
 from hsm_pool.common.files.regular_files import read_own_file
@@ -284,5 +284,7 @@ def _read(file: Path) -> Any:
 
 
 def _wait(is_done: Callable[[], bool], failure: str) -> None:
+    """Wait for a control that the caller has written. After a timeout, it can still take effect."""
+    effects.record_change()
     if not wait_until(is_done, _WAIT_SECONDS):
         raise ControlFailed(f"{failure} within {_WAIT_SECONDS:.0f} s; check that the pool is running")

@@ -13,7 +13,7 @@ from typing import Any, Final
 from urllib.parse import urlencode, urlsplit
 
 from hsm_pool import limits
-from hsm_pool.client import real_clock, tokens
+from hsm_pool.client import effects, real_clock, tokens
 from hsm_pool.client.connection import Connection, GatewayConnection
 from hsm_pool.common.azure import azure_hosts
 
@@ -77,7 +77,10 @@ class CloudClient:
         """Send a request for a path with its query, and return the body of a successful response."""
         headers = {"Authorization": f"Bearer {self._token}", "Content-Type": "application/json"}
         content = None if body is None else json.dumps(body, ensure_ascii=False, separators=(",", ":"))
-        return self._send(host, method, target, content, headers)
+        response = self._send(host, method, target, content, headers)
+        if method != "GET":
+            effects.record_change()
+        return response
 
     def find(self, target: str) -> Document:
         """Return a resource, or an empty dictionary if it does not exist."""

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import json
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -26,12 +29,12 @@ from hsm_pool.cli.common.prompts import confirmed
 from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.common.terminal import echo, warn
 from hsm_pool.cli.keys.key_output import resource
-from hsm_pool.client import backups
+from hsm_pool.client import backups, effects
 from hsm_pool.client.builders import backup_calls
 from hsm_pool.client.connection import NoConnection, PoolElsewhere, PoolStarting
-from hsm_pool.client.locations import Location, open_location
+from hsm_pool.client.locations import Location, local_path, open_location
 from hsm_pool.client.pool import Pool
-from hsm_pool.errors import NotActivated, RestoreState
+from hsm_pool.errors import NotActivated, PermissionDenied, RestoreState, Unauthenticated
 from hsm_pool.status import restores
 from hsm_pool.status.findings import as_text
 from hsm_pool.tools.harness.interruption import interruptible
@@ -57,6 +60,25 @@ def backup_group() -> None:
     """
 
 
+@contextmanager
+def _removed_if_denied(directory: Path | None) -> Iterator[None]:
+    """If the pool denies a new backup, remove its marker from a local directory, and any new directories."""
+    if directory is None or os.path.lexists(directory / backups.STARTED):
+        yield
+        return
+    created = [path for path in (directory, *directory.parents) if not os.path.lexists(path)]
+    try:
+        yield
+    except (PermissionDenied, Unauthenticated):
+        with suppress(OSError):
+            if list(directory.iterdir()) == [directory / backups.STARTED]:
+                (directory / backups.STARTED).unlink()
+                for path in created:
+                    path.rmdir()
+                effects.reset()
+        raise
+
+
 @backup_group.command("create")
 @_output_option
 @partition_option(help="Partition that takes the backup; by default the first one that is in service.")
@@ -70,7 +92,8 @@ def create(output: str, partition: int | None, common: CommonOptions) -> None:
     with common.connect() as pool, interruptible(), progress_bars(as_json=common.as_json) as progress:
         try:
             location = open_location(output)
-            backup = backups.take(pool, location, progress, partition)
+            with _removed_if_denied(local_path(output)):
+                backup = backups.take(pool, location, progress, partition)
         except RestoreState as error:
             fail(error.message, "mhsm backup create --help")
         except KeyboardInterrupt:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 from pathlib import Path
 
@@ -61,6 +62,8 @@ _SHARE_REFUSED_BECAUSE = {
     "compare its words with the status\n"
     "mhsm security-domain status\nmhsm security-domain fetch-file --output FILE",
 }
+_FAILED_WRITES = {errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO}
+"""No validation predicts these errors, so they can end a command that has done some or all of its work."""
 DOWNLOAD = inactive_pool.DOWNLOAD
 _OTHER_DOMAIN = (
     "a lost pool's backup needs a new pool with the security-domain file of its generation\n"
@@ -174,7 +177,9 @@ def _failure_of(error: Exception, request_id: str | None, key: str) -> Failure:
         case OSError():
             detail = error.strerror or text
             return Failure(
-                f"{error.filename}: {detail}" if error.filename else detail, _directory_hints(error)
+                f"{error.filename}: {detail}" if error.filename else detail,
+                _directory_hints(error),
+                definite=error.errno not in _FAILED_WRITES,
             )
         case MHSMError():
             return Failure(text, hints_for_error(error, key))

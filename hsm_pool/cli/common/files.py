@@ -15,23 +15,36 @@ import click
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.output import OUTPUT_IS_TAKEN
 from hsm_pool.cli.common.terminal import write_exact
+from hsm_pool.client import effects
 from hsm_pool.common.files.atomic_write import write_new_file
 
 T = TypeVar("T", str, Path)
 
 
 def refuse_existing(*paths: Path | None) -> None:
-    """Exit if an output file exists or cannot be created. Commands call this before they do any work."""
+    """Exit unless all of these output files can be created. Commands call this before they do any work."""
+    files = [os.path.normcase(os.path.realpath(path)) for path in paths if path and str(path) != "-"]
     for path in filter(None, paths):
         if str(path) == "-":
             _take_standard_output()
-        elif path.exists():
+        elif _exists(path):
             fail(f"{path} exists and is not overwritten", "choose another name or move it away")
-        elif not os.access(path.parent, os.W_OK | os.X_OK):
+        elif not (path.parent.is_dir() and os.access(path.parent, os.W_OK | os.X_OK)):
             fail(
                 f"{path} cannot be written: its directory is missing or not writable",
                 "create the directory, or choose another",
             )
+    if repeated := [file for file in files if files.count(file) > 1]:
+        raise click.UsageError(f"each output must have its own path, but {repeated[0]} is given twice")
+
+
+def _exists(path: Path) -> bool:
+    """A dangling symbolic link exists too. Raise OSError for a path that no file can have."""
+    try:
+        path.lstat()
+    except (FileNotFoundError, NotADirectoryError):
+        return False
+    return True
 
 
 def write_new(path: Path, content: bytes, mode: int = 0o600) -> None:
@@ -44,6 +57,7 @@ def write_new(path: Path, content: bytes, mode: int = 0o600) -> None:
         write_new_file(path, content, mode)
     except FileExistsError:
         fail(f"{path} exists and is not overwritten", "choose another name or move it away")
+    effects.record_change()
 
 
 def reject_stdout(context: click.Context, parameter: click.Parameter, value: T) -> T:  # noqa: ARG001

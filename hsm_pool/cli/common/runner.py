@@ -15,10 +15,10 @@ from typing import Any, NoReturn, TypeVar
 
 import click
 
-from hsm_pool.cli.common import effects
 from hsm_pool.cli.common.exit_codes import FAILED, INTERRUPTED, Failure
 from hsm_pool.cli.common.suggestions import COMMAND, hint_lines
 from hsm_pool.cli.common.terminal import escape
+from hsm_pool.client import effects
 from hsm_pool.client.connection import NoClient, NoConnection
 from hsm_pool.data_directory.pool_files import DirectoryRefused
 from hsm_pool.errors import MHSMError
@@ -103,7 +103,7 @@ def _show(error: click.ClickException) -> None:
     details = {
         "message": failure.message,
         "reason": failure.reason,
-        "definite": failure.definite and not effects.has_changed(),
+        "definite": failure.definite and failure.exit_code != INTERRUPTED and not effects.has_changed(),
         "exit_code": failure.exit_code,
         "next": [line for line in hint_lines(failure.next_steps) if COMMAND.match(line)],
         "hints": [line for line in hint_lines(failure.next_steps) if not COMMAND.match(line)],

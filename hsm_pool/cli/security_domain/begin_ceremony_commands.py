@@ -259,7 +259,6 @@ def begin_recovery(
     if domain_file and not azure_document.is_document(file):
         with errors_for_file(domain_file):
             container.parse(file)
-    refuse_existing(exchange_certificate_output)
     next_steps = ""
     if exchange_certificate_output:
         next_steps = _restore_blob(output)
@@ -273,7 +272,9 @@ def begin_recovery(
             fail("a disk recovery needs shares, not a restore blob", "omit --exchange-certificate-output")
         return ceremony
 
-    ceremony = _begin(common, partition, output, begin, next_steps, domain_file)
+    ceremony = _begin(
+        common, partition, output, begin, next_steps, domain_file, other_output=exchange_certificate_output
+    )
     if exchange_certificate_output:
         pem = officers.certificate_pem(exchange_certificate(ceremony))
         write_new(exchange_certificate_output, pem, 0o644)
@@ -379,8 +380,9 @@ def _begin(
     begin: Callable[[Pool, int], security_domain_pb2.Ceremony],
     next_steps: str = "",
     domain_file: Path | None = None,
+    other_output: Path | None = None,
 ) -> security_domain_pb2.Ceremony:
-    refuse_existing(output)
+    refuse_existing(output, other_output)
     with common.connect() as pool:
         partition = pool.choose_partition(partition)
         require_no_ceremony(pool, range(PARTITIONS))

@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-import click
 import pytest
 
 from fabric_controller.cli import cli as fabric_group
@@ -18,21 +17,13 @@ from tests.integration.cli import outage_table
 from tests.integration.cli.outage_table import Step
 from tests.selection import full_only
 from tests.support import forked_cli
+from tests.support.command_tree import command_names
 from tests.support.fabric_access import drain_now, mhsm_fabric, retry_fabric_command
 from tests.support.running_pool import RunningPool, TestOfficer, until
 
 
-def _commands(command: click.Command, name: str) -> Iterator[str]:
-    if isinstance(command, click.Group):
-        context = click.Context(command)
-        for child in command.list_commands(context):
-            yield from _commands(command.get_command(context, child), f"{name} {child}")
-    else:
-        yield name
-
-
 def test_every_command_is_in_the_table() -> None:
-    commands = {*_commands(mhsm_group, "mhsm"), *_commands(fabric_group, "mhsm-fabric")}
+    commands = {*command_names(mhsm_group, "mhsm"), *command_names(fabric_group, "mhsm-fabric")}
     run = {name for name in commands for step in outage_table.STEPS if f"{step.line} ".startswith(f"{name} ")}
     not_run = {
         f"{group} {name}"

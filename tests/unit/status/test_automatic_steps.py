@@ -18,7 +18,7 @@ from hsm_pool.status.findings import Code, Manual, steps_of
 from hsm_pool.status.observations import Files
 from mhsm.backup.v1.backup_pb2 import Restore
 from mhsm.security_domain.v1.security_domain_pb2 import Ceremony
-from tests.unit.status.test_diagnosis import CASES, damaged, observe
+from tests.unit.status.cases import CASES, damaged, observe
 
 REISSUED = damaged("pki/owner-root.crt")
 STATES = [observed for observed, _ in CASES.values()] + [observe(files=REISSUED), observe("drained")]

@@ -8,10 +8,11 @@ from pathlib import Path
 
 import click
 
-from hsm_pool.cli.common import effects
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.suggestions import print_next_steps, quote, with_pool_options
 from hsm_pool.cli.common.terminal import echo, warn
+from hsm_pool.client import effects
+from hsm_pool.data_directory import cloud_settings
 from hsm_pool.node.files import damage, inventory
 from hsm_pool.node.files.table import Recovery
 from hsm_pool.node.process_control.process_facts import supervisor_process_id
@@ -37,6 +38,8 @@ class Losses:
     affected: Sequence[Path] = ()
     """The files and directories that will be replaced or removed."""
     outdated_node: int | None = None
+    cloud: cloud_settings.CloudSettings | None = None
+    """What will replace the gateway's settings, if they are lost."""
 
     def includes(self, path: Path) -> bool:
         return any(map(path.is_relative_to, self.affected))
@@ -107,7 +110,8 @@ def _check_losses(directory: Path, accepted: Sequence[Path], found: list[damage.
     affected = [path for each in chosen for path in losses.affected(each.directory, each.name)]
     if outdated_node is not None:
         outdated_disk.ask_peers(directory, outdated_node)
-    return Losses(chosen, affected, outdated_node)
+    cloud = losses.default_cloud_settings(directory) if directory / cloud_settings.FILE in affected else None
+    return Losses(chosen, affected, outdated_node, cloud)
 
 
 def _warn_of_damage(directory: Path, found: list[damage.Damage]) -> None:

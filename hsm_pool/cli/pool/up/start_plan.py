@@ -11,7 +11,6 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from hsm_pool.cli.common import effects
 from hsm_pool.cli.common.exit_codes import INTERRUPTED, Failure, fail
 from hsm_pool.cli.common.terminal import warn
 from hsm_pool.cli.pool import cloud_options
@@ -20,6 +19,7 @@ from hsm_pool.cli.pool.up.damaged_files import Losses
 from hsm_pool.cli.pool.up.pool_settings import Write
 from hsm_pool.cli.pool.up.settings_snapshot import SettingsSnapshot
 from hsm_pool.cli.pool.up.up_options import PaymentOptions, PoolOptions
+from hsm_pool.client import effects
 from hsm_pool.data_directory import cloud_settings, pool_files
 from hsm_pool.errors import InvalidField
 from hsm_pool.node.files import table
@@ -68,11 +68,8 @@ def plan(directory: Path, request: Request, losses: Losses, *, created: bool = F
 
     ``created`` means that this command has created the pool from ``request.pool``.
     """
-    if losses.includes(directory / cloud_settings.FILE):
-        from hsm_pool.node.cloud.losses import default_cloud_settings  # slow to import
-
-        cloud = default_cloud_settings(directory)
-    else:
+    cloud = losses.cloud
+    if cloud is None:
         cloud_options.refuse_hosted(directory)
         cloud = cloud_settings.load(directory)
     writes = []

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from hsm_pool.cli.common import effects, programs
+from hsm_pool.cli.common import programs
 from hsm_pool.cli.common.exit_codes import FAILED, INTERRUPTED, LOCKED, UNREACHABLE, Failure, fail
 from hsm_pool.cli.common.input_files import read_token
 from hsm_pool.cli.common.options import data_directory_option, json_option
@@ -41,7 +41,7 @@ from hsm_pool.cli.pool.up import (
 )
 from hsm_pool.cli.pool.up.supervisor_launcher import SupervisorLauncher
 from hsm_pool.cli.pool.up.up_options import SECRET_VARIABLE, CloudOptions, PaymentOptions, PoolOptions
-from hsm_pool.client import region_files
+from hsm_pool.client import effects, region_files
 from hsm_pool.client.connection import load_connection
 from hsm_pool.common.files.atomic_write import write_atomically
 from hsm_pool.common.health import starting

@@ -1,0 +1,1 @@
+"""G8 for commands: a rejected command changes nothing."""
