@@ -83,7 +83,10 @@ def write(directory: Path, holds: Sequence[Hold]) -> None:
 
 def forget_ended(directory: Path) -> None:
     """Remove the holds that ended with the pool's processes. Call it only while none of those runs."""
-    write(directory, [hold for hold in read(directory) if hold.survives_restart])
+    holds = read(directory)
+    remaining = [hold for hold in holds if hold.survives_restart]
+    if remaining != holds:
+        write(directory, remaining)
 
 
 def is_held(directory: Path, action: Action, part: str, node: int = 0) -> bool:

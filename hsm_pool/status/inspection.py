@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.client import region_pair
+from hsm_pool.client import real_clock, region_pair
 from hsm_pool.client.connection import Connection
 from hsm_pool.client.pool import Pool
 from hsm_pool.common import held_faults
@@ -93,9 +92,9 @@ class RecentFiles:
         self._read_at = 0.0
 
     def read(self, connection: Connection) -> Files:
-        if self._files is None or time.monotonic() - self._read_at > self._interval_seconds:
+        if self._files is None or real_clock.monotonic() - self._read_at > self._interval_seconds:
             self._files = read_files(connection)
-            self._read_at = time.monotonic()
+            self._read_at = real_clock.monotonic()
         return self._files
 
 
@@ -107,7 +106,7 @@ def near_expiry(certificate_file: Path) -> date | None:
         ends = x509.load_pem_x509_certificate(certificate_file.read_bytes()).not_valid_after_utc
     except (OSError, ValueError):
         return None
-    if ends - datetime.now(UTC) > _EXPIRY_WARNING:
+    if ends - datetime.fromtimestamp(real_clock.time(), UTC) > _EXPIRY_WARNING:
         return None
     return ends.date()
 
@@ -117,7 +116,7 @@ def controller_silent_seconds(connection: Connection) -> int | None:
         written_at = (Path(connection.fabric_controller["data_directory"]) / "status.json").lstat().st_mtime
     except (OSError, KeyError):
         return None
-    return max(0, int(time.time() - written_at))
+    return max(0, int(real_clock.time() - written_at))
 
 
 def annotate_activation(rows: list[PartitionStatus], in_progress: dict[int, Ceremony]) -> None:

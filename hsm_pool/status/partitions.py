@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sys
-import time
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
@@ -11,6 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import Literal, NamedTuple, cast
 
+from hsm_pool.client import real_clock
 from hsm_pool.client.connection import (
     Connection,
     PartitionConnection,
@@ -61,7 +61,7 @@ def _query(pool: Pool, connection: Connection, entry: PartitionConnection) -> _R
         row.node_agent_hardening = entry.node_agent_hardening
     if condition(Path(connection.data_directory)) != "running":
         return _Result(replace(row, state="STOPPED"))
-    asked_at = time.monotonic()
+    asked_at = real_clock.monotonic()
     try:
         response = pool.partition_status(entry.index)
     except (PoolUnreachable, NoResponse):
@@ -70,7 +70,7 @@ def _query(pool: Pool, connection: Connection, entry: PartitionConnection) -> _R
         return _Result(replace(row, reason=error.message))
     clock = None
     if seconds := response.wall_time_ms / 1000:
-        clock = clock_skew.Reading(seconds - time.monotonic(), seconds - asked_at)
+        clock = clock_skew.Reading(seconds - real_clock.monotonic(), seconds - asked_at)
     return _Result(_with_response(row, response), response, clock)
 
 

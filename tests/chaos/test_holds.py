@@ -9,6 +9,7 @@ import socket
 import subprocess
 import sys
 from contextlib import ExitStack
+from dataclasses import replace
 from urllib.parse import urlsplit
 
 import grpc
@@ -25,6 +26,7 @@ from hsm_pool.tools.chaos.faults import HOLDABLE, holds
 from hsm_pool.tools.chaos.plan import REGION_FAULTS, PlanRefused
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
 from mhsm.peer.v1 import peer_pb2
+from tests.integration.status import sites
 from tests.support.gateway_client import GatewayClient
 from tests.support.loopback_machines import ALL, LoopbackMachines
 from tests.support.running_pool import mhsm, until
@@ -42,7 +44,7 @@ import pathlib, sys
 from hsm_pool.testing.managed_hsm import ManagedHSM
 
 chaos = ManagedHSM(pathlib.Path(sys.argv[1]), start=False).chaos()
-with chaos.hold("drain-partition", 0), chaos.hold("kill-store", 1), chaos.hold("pause-supervisor"):
+with chaos.hold("drain-partition", 0), chaos.hold("kill-node", 0), chaos.hold("pause-supervisor"):
     print("holding", flush=True)
     sys.stdin.read()
 """
@@ -145,6 +147,13 @@ def test_a_failed_block_leaves_no_fault(testing_pool, chaos):
     assert not (testing_pool.directory / held_faults.FILE).exists()
 
 
+def test_a_pool_that_an_older_release_started_is_rejected(testing_pool, chaos, monkeypatch):
+    older = replace(testing_pool.connection, can_hold_faults=False)
+    monkeypatch.setattr(holds, "load_running", lambda _: older)
+    with pytest.raises(holds.HoldFailed, match="older release"), chaos.hold("kill-partition"):
+        pass
+
+
 def hold_and_release(pool, name):
     """Without the hold, a killed process would be back within a second."""
     with Chaos(pool).hold(name):
@@ -223,11 +232,13 @@ def test_the_faults_of_a_killed_holder_are_released(testing_pool):
 
 @pytest.mark.full
 @pytest.mark.usefixtures("chaos")
-@pytest.mark.parametrize(("stop", "left"), [("down", []), ("kill_everything", ["drain-partition"])])
+@pytest.mark.parametrize(("stop", "left"), [("down", []), ("kill_supervisor", ["drain-partition"])])
 def test_only_a_drain_outlasts_a_crash_and_nothing_outlasts_mhsm_down(testing_pool, stop, left):
     for name in ("drain-partition", "isolate-partition", "kill-node", "pause-supervisor"):
         run(testing_pool.directory, f"fault hold {name}")
-    getattr(testing_pool, stop)()
+    pool = PoolUnderTest(testing_pool.directory)
+    getattr(pool, stop)()
+    until(lambda: pool.supervisor() is None, 60, "the stop")
     testing_pool.up()
     assert [each["fault"] for each in run(testing_pool.directory, "fault release")["released"]] == left
 
@@ -241,11 +252,24 @@ def test_an_attended_pool_without_test_controls(make_pool, officers):
     run(pool.directory, "fault release")
     for name in ("kill-all-partitions", "kill-pool"):
         run(pool.directory, f"fault hold {name}")
+        assert "FAULT_HELD" in str(run(pool.directory, "status", 5))
         error = run(pool.directory, "fault release", 3)
         assert error["reason"] == "NOT_RECOVERED"
         assert "init-recovery" in error["next"][0]
         pool.unlock(officers[:2])
         assert run(pool.directory, "fault release") == {"released": [], "held": []}
+
+
+@pytest.mark.full
+@pytest.mark.pool(own=True)
+@pytest.mark.needs("etcdctl")
+def test_an_external_etcd(tmp_path):
+    with sites.prepared(tmp_path, sites.ExternalStore, attended=False) as site:
+        site.start()
+        assert "external" in run(site.operator, "fault hold kill-store", 1)["message"]
+        run(site.operator, "fault hold kill-node")
+        run(site.operator, "fault hold pause-node --partition 1")
+        run(site.operator, "fault release")
 
 
 @pytest.mark.full

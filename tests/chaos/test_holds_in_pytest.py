@@ -61,7 +61,6 @@ def test_the_guides_test_fails_without_the_lease_check(machine, tmp_path_factory
         assert "DID NOT RAISE" in machine.run(*PYTEST, "test_guide.py", code=1).stdout
 
 
-@pytest.mark.full
 def test_through_pytest_mhsm(machine, tmp_path):
     (tmp_path / "test_remote.py").write_text(WITHOUT_GRPC)
     with zipfile.ZipFile(build_wheel(tmp_path)) as wheel:

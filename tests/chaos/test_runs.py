@@ -55,6 +55,7 @@ PLANS = {
             "pause-agent",
             "pause-issuer",
             "pause-supervisor",
+            "isolate-partition",
             "clock-jump",
         ),
         seconds=40,

@@ -10,7 +10,7 @@ IN_THE_TEST_PROCESS = [
     *("client/**/*", "data_directory/*", "testing/**/*", "seed/*", "tools/reuse/*", "tools/access_report/*"),
     *("cloud/client", "cloud/deploy/deploying", "cloud/region_controls"),
     *("tools/chaos/background", "tools/chaos/injector", "tools/chaos/lost_writes", "tools/chaos/under_test"),
-    *("tools/chaos/arrivals", "tools/chaos/faults/*"),
+    *("tools/chaos/arrivals", "tools/chaos/faults/*", "tools/chaos/recovery", "status/**/*"),
 ]
 PROCESS_CLOCK = re.compile(r"\b(time\.(time|monotonic|perf_counter)|(datetime|timestamps)\.now)")
 

@@ -109,6 +109,8 @@ def test_chaos(managed_hsm_chaos, mhsm_regions):
         fault = faults[0]
     assert fault.recovered > fault.began
     assert fault.had_victims
+    with managed_hsm_chaos.hold("kill-partition", partition=1) as partitions:
+        assert partitions == (1,)
 
 
 def test_company_services():

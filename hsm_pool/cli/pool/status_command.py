@@ -19,7 +19,7 @@ from rich.table import Table
 from rich.text import Text
 
 from hsm_pool import __version__
-from hsm_pool.cli.common.exit_codes import LOCKED, UNREACHABLE
+from hsm_pool.cli.common.exit_codes import LOCKED, UNREACHABLE, fail
 from hsm_pool.cli.common.options import data_directory_option, json_option
 from hsm_pool.cli.common.runner import failure_of
 from hsm_pool.cli.common.terminal import echo, escape
@@ -27,7 +27,7 @@ from hsm_pool.cli.pool import advice, hardening_status, strict_options
 from hsm_pool.cli.pool.up import damaged_files
 from hsm_pool.client.connection import Connection, NoConnection, load_connection, load_running
 from hsm_pool.client.pool import Pool
-from hsm_pool.common import durations
+from hsm_pool.common import durations, held_faults
 from hsm_pool.common.health import etcd_versions
 from hsm_pool.data_directory import pool_files
 from hsm_pool.identity import issuer_key_cache
@@ -77,6 +77,8 @@ def status(context: click.Context, watch: bool, verbose: bool, data_dir: Path, a
     try:
         connection = load_running(data_dir)
     except NoConnection as error:
+        if held_faults.is_held(data_dir, held_faults.Action.KILL_POOL, "supervisor"):
+            fail(f"{error}; held fault: kill-pool", "mhsm fault release", UNREACHABLE, reason="FAULT_HELD")
         raise failure_of(error) from None
     with Pool(connection, connection.observer) as pool:
         if watch and not as_json:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import secrets
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
@@ -14,6 +16,8 @@ from hsm_pool.common.process import interpreter
 from hsm_pool.tools.chaos.faults import find_holdable, holds
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
 
+_RUN: Final = secrets.token_hex(8)
+"""With the process id, which a later process may reuse, this identifies a holder."""
 _UNLESS_DISMISSED: Final = 'read -r line || exec "$@"'
 """Runs a command if its standard input closes without a line, because this process was killed."""
 
@@ -22,7 +26,9 @@ _UNLESS_DISMISSED: Final = 'read -r line || exec "$@"'
 def holding(pool: PoolUnderTest, name: str, partitions: Sequence[int]) -> Iterator[Hold]:
     """See ``managed_hsm_chaos.hold``. This does not wait for the pool to recover."""
     hold = holds.prepare(pool, find_holdable(name), partitions)
-    with _released_after_kill(pool, hold):
+    holder = f"{_RUN}-{os.getpid()}-"
+    hold = hold._replace(id=holder + hold.id)
+    with _released_after_kill(pool, holder):
         holds.begin(pool, hold)
         try:
             yield hold
@@ -33,8 +39,8 @@ def holding(pool: PoolUnderTest, name: str, partitions: Sequence[int]) -> Iterat
 
 
 @contextmanager
-def _released_after_kill(pool: PoolUnderTest, hold: Hold) -> Iterator[None]:
-    command = interpreter.module_command(__name__, str(pool.directory.absolute()), hold.id)
+def _released_after_kill(pool: PoolUnderTest, holder: str) -> Iterator[None]:
+    command = interpreter.module_command(__name__, str(pool.directory.absolute()), holder)
     watcher = subprocess.Popen(
         ["/bin/sh", "-c", _UNLESS_DISMISSED, "sh", *command],
         stdin=subprocess.PIPE,
@@ -48,10 +54,11 @@ def _released_after_kill(pool: PoolUnderTest, hold: Hold) -> Iterator[None]:
         watcher.communicate(b"\n")
 
 
-def _release_abandoned(directory: str, hold_id: str) -> None:
+def _release_abandoned(directory: str, holder: str) -> None:
+    """Release all of a holder's faults together, because a drain can end only after the others."""
     pool = PoolUnderTest(Path(directory))
     if pool.supervisor():  # do not start a pool that the test run's cleanup is removing
-        holds.end(pool, lambda each: each.id == hold_id)
+        holds.end(pool, lambda each: each.id.startswith(holder))
 
 
 if __name__ == "__main__":

@@ -12,6 +12,8 @@ from hsm_pool.common.network import probes
 from hsm_pool.common.settings import listened_on
 from hsm_pool.status.findings import Code, Effect, as_text, steps_of
 from hsm_pool.status.inspection import Report, inspect_as_observer
+from hsm_pool.status.observations import Observations
+from hsm_pool.status.partitions import process_state
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
 from hsm_pool.tools.harness.local_pool import PARTITIONS, RecoveryTimeout
 
@@ -47,7 +49,7 @@ def await_recovery(pool: PoolUnderTest, seconds: float) -> None:
     for _ in attempts(seconds, _POLL_SECONDS):
         connection = load_running(pool.directory)
         report = inspect_as_observer(connection)
-        if _is_healthy(report) and pool.all_processes_run() and _serves_azure_clients(connection):
+        if _is_healthy(report) and _processes_run(report.observed) and _serves_azure_clients(connection):
             return
         if not any(each.code in _NEED_AN_OPERATOR and each.steps for each in report.findings):
             stuck_since = None
@@ -64,6 +66,14 @@ def _is_healthy(report: Report) -> bool:
     about_nodes = ranks[: ranks.index(Code.NOT_SERVING) + 1]
     has_fault = any(each.code in about_nodes and each.effect is not Effect.NONE for each in report.findings)
     return len(report.observed.serving) == len(PARTITIONS) and not has_fault
+
+
+def _processes_run(observed: Observations) -> bool:
+    """The findings show a dead controller or etcd member only after a delay."""
+    if observed.rows[0].is_here and not observed.controller_runs:
+        return False
+    members = [row.process_ids.get("store_member") for row in observed.rows if row.is_here]
+    return observed.health.has_external_store or all(process_state(each) == "running" for each in members)
 
 
 def _serves_azure_clients(connection: Connection) -> bool:

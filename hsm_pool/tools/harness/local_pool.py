@@ -250,12 +250,10 @@ def serves(status: pool_pb2.GetPartitionStatusResponse | None) -> bool:
 
 
 def _process_ids(connection: Connection) -> Iterator[int | None]:
-    """Yield the PID of each of a pool's processes on this machine, or None for one that is down."""
+    """Yield the PID of each of a pool's processes, or None for one that is down."""
     yield connection.supervisor_process_id
-    if connection.partitions[0].is_here:
-        yield connection.fabric_controller.get("process_id")
+    yield connection.fabric_controller.get("process_id")
     if connection.token_issuer and "process_id" in connection.token_issuer:
         yield connection.token_issuer["process_id"]
     for entry in connection.partitions:
-        if entry.is_here:
-            yield from map(entry.process_ids.get, PARTS)
+        yield from map(entry.process_ids.get, PARTS)

@@ -37,7 +37,8 @@ class HoldAction(ABC):
         self._hold = hold
 
     def is_ready(self) -> bool:
-        return all(each and is_running(each) and not effects.is_paused(each) for each in self._process_ids())
+        targets = [self._pool.process_id(*target) for target in self._hold.targets]
+        return all(each and is_running(each) and not effects.is_paused(each) for each in targets)
 
     @abstractmethod
     def apply(self) -> None: ...

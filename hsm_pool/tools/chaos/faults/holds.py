@@ -12,6 +12,7 @@ from hsm_pool.client.waiting import attempts, wait_until
 from hsm_pool.common import held_faults
 from hsm_pool.common.files.file_locks import try_lock
 from hsm_pool.common.held_faults import Action, Hold
+from hsm_pool.data_directory import node_settings
 from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault, Scope, not_injected
 from hsm_pool.tools.chaos.faults.hold_actions import action_of, affected_processes
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
@@ -33,7 +34,7 @@ class HoldFailed(RuntimeError):
 
 
 def check_partitions(fault: Fault, partitions: Sequence[int]) -> None:
-    """Raise ValueError unless the fault can be held at these partitions. None selects the default."""
+    """Raise ValueError unless the fault can be held at these partitions. They may be empty."""
     assert fault.scope
     count = fault.scope.selectable_nodes
     for index in partitions:
@@ -58,13 +59,18 @@ def prepare(pool: PoolUnderTest, fault: Fault, partitions: Sequence[int]) -> Hol
         raise HoldFailed("an older release started this pool; restart it with mhsm down and mhsm up")
     if why := scope.missing(pool):
         raise HoldFailed(f"{fault.name} cannot be held here: {why}")
+    parts = scope.parts
+    if node_settings.agent(pool.directory, local[0]).store_member is None:
+        parts = tuple(part for part in parts if part != "store_member")
+    if not parts:
+        raise HoldFailed(f"{fault.name} cannot be held here: the pool uses an external etcd cluster")
     nodes = tuple(sorted(partitions or _default_nodes(pool, scope, local)))
     machines = set(nodes)
     if scope.action is Action.DRAIN or "fabric_controller" in scope.parts:
         machines = {0}
     elif scope.action is Action.KILL_POOL:
         machines = set(PARTITIONS)
-    hold = Hold(secrets.token_hex(8), fault.name, scope.action, nodes, scope.parts)
+    hold = Hold(secrets.token_hex(8), fault.name, scope.action, nodes, parts)
     if machines <= set(local):
         return hold
     if len(machines) > 1:

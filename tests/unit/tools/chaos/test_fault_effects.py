@@ -43,7 +43,7 @@ def child():
 @pytest.fixture
 def pool(child, tmp_path, monkeypatch):
     """A pool in which one child process plays every part."""
-    node = SimpleNamespace(process_ids=dict.fromkeys(PARTS, child.pid), data_directory=tmp_path, is_here=True)
+    node = SimpleNamespace(process_ids=dict.fromkeys(PARTS, child.pid), data_directory=tmp_path)
     connection = SimpleNamespace(
         partitions=[node] * 3,
         attended=False,
