@@ -90,7 +90,7 @@ def _find_stores(path: Path) -> list[Path]:
 def _read(store: Path, pool_id: str) -> tuple[Disk, DiskCopy]:
     if store.is_file():
         content = keyspace.read_database(store)
-    elif (store / "member").exists():
+    elif (store / "member").exists() and any((store / "member").iterdir()):  # an agent creates it empty
         content = keyspace.read_member(store)
     else:
         raise _NoData(f"{store} has no etcd data (for an external etcd, use a snapshot file)")

@@ -62,7 +62,7 @@ def test_the_newest_disk_is_chosen_in_any_order(history, tmp_path):
     for number, lengths in enumerate(itertools.product((0, 2, 4), repeat=3)):
         directory = tmp_path / str(number)
         for index, length in enumerate(lengths):
-            (directory / f"nodes/{index}").mkdir(parents=True)
+            (directory / f"nodes/{index}" / ("", "store", "store/member")[index]).mkdir(parents=True)
             if length:
                 write_log(directory / f"nodes/{index}/store", history[:length])
         if not any(lengths):

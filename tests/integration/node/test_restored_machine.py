@@ -162,7 +162,7 @@ def test_an_image_that_only_an_absent_machine_can_detect_is_rejected_when_it_ret
         for number in range(3):  # the stale store then has the higher transaction number
             machines.use(f"mhsm key create stale-{number} --type EC --curve P-256")
 
-        machines.up(newest)
+        machines.boot(newest)
         await_rejection(machines, lost)
         until(lambda: machines.rows()[newest]["ahead_of_store"], 60, "the partitions disagree")
         status = machines.status()

@@ -286,7 +286,7 @@ def let_an_image_vote(site, _):
     copy(image, site.directory(lost))
     site.up(lost, lagging)
     site.await_states("SERVING")
-    site.up(newest)
+    site.boot(newest)  # two members with different histories may never commit again
 
 
 def copy_while_running(count, site, rng):
