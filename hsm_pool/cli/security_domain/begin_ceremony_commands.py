@@ -13,6 +13,7 @@ import click
 from cryptography import x509
 
 from hsm_pool.cli.common.exit_codes import INTERRUPTED, Failure, fail
+from hsm_pool.cli.common.file_kinds import FileKind, reject_other_kind
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import errors_for_file, read_json
 from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, CommonOptions, common_options, json_option
@@ -255,6 +256,8 @@ def begin_recovery(
     expires_in: str | None = None,
 ) -> None:
     """Start a recovery, write its attempt file to ``output``, and print the next step."""
+    if domain_file:
+        reject_other_kind(domain_file, FileKind.SECURITY_DOMAIN)
     file = read_json(domain_file, DOCUMENT_BYTES_MAX) if domain_file else b""
     if domain_file and not azure_document.is_document(file):
         with errors_for_file(domain_file):
