@@ -1,4 +1,4 @@
-# The manual as a site. "scripts/setup docs" installs MkDocs; see CONTRIBUTING.md.
+# The manual as a site. "scripts/setup docs" installs MkDocs; see docs/development/extending.md.
 site_name: Managed HSM pool simulator
 site_description: A local simulator of Azure Key Vault and Managed HSM
 site_dir: build/site
@@ -161,7 +161,9 @@ nav:
       - reference/other-emulators.md
       - reference/upgrade-notes.md
   - Development:
+      - development/extending.md
       - development/testing.md
+      - development/releasing.md
       - development/threading.md
       - development/store.md
       - development/replication-between-regions.md

@@ -1,6 +1,6 @@
 # When a version tag is pushed, builds and tests the distributions and the image, and attaches them to a release.
 # A manual run stops before the release, and publishes nothing.
-# The uploads to PyPI and to an image registry are off until the owner enables them; see CONTRIBUTING.md.
+# The uploads to PyPI and to an image registry are off until the owner enables them; see docs/development/releasing.md.
 name: release
 on:
   push:

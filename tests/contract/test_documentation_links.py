@@ -10,11 +10,8 @@ import pytest
 from hsm_pool.cli.tools import help_command
 from tests.support.running_pool import ROOT
 
-PAGES = sorted(
-    path
-    for directory in ("", "docs/**/", "deploy/", "examples/", "hsm_pool/**/", "security_domain/", "proto/")
-    for path in ROOT.glob(f"{directory}*.md")
-)
+_FOLDERS = ("", "docs/**/", "deploy/", "examples/", "hsm_pool/**/", "security_domain/", "proto/", "tests/**/")
+PAGES = sorted(path for folder in _FOLDERS for path in ROOT.glob(f"{folder}*.md"))
 _FENCED = re.compile(r"^```.*?^```", re.DOTALL | re.MULTILINE)
 _LINK = re.compile(r"\]\(([^)\s]+)\)")
 _HEADING = re.compile(r"^#+ (.*)$", re.MULTILINE)

@@ -122,7 +122,7 @@ def test_a_reason_whose_check_is_gone_fails(project):
 
 def test_every_check_is_listed_and_a_sample_is_killed(seed):
     report = run(f"--sample={_SAMPLE}", f"--seed={seed}")
-    assert report["survivors"] + report["outdated"] == [], 'see "Checks" in docs/development/testing.md'
+    assert report["survivors"] + report["outdated"] == [], "see tests/mutants/checks/README.md"
     assert report["killed"] == _SAMPLE
 
 

@@ -1,1 +1,1 @@
-"""Deterministic simulation of a whole pool, in one thread and virtual time; see testing.md."""
+"""Deterministic simulation of a whole pool, in one thread and virtual time; see README.md."""

@@ -1,6 +1,9 @@
 """A private pcscd with the two virtual readers of vsmartcard-vpcd, for emulated cards.
 
 The daemon has its own network and /run. Programs find it through a variable, so they can run anywhere.
+
+Load a card's module only in a child process. The card runs in a thread of the test, and python-pkcs11 holds
+the interpreter lock while it finalizes a module, which blocks the card.
 """
 
 from __future__ import annotations

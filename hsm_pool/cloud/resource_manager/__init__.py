@@ -1,4 +1,4 @@
-"""Azure Resource Manager. CONTRIBUTING.md shows how to add a resource type.
+"""Azure Resource Manager. docs/development/extending.md shows how to add a resource type.
 
 ======================  =============================================================================
 engine                  Applies Resource Manager's conventions to each request, and calls a provider.

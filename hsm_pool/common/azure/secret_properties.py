@@ -1,7 +1,7 @@
 """Declares the optional text properties of a secret version, such as its content type.
 
 The gRPC and REST APIs, the OpenAPI document, the CLI, seeds and the console all iterate over
-:data:`PROPERTIES`. CONTRIBUTING.md describes how to add one.
+:data:`PROPERTIES`. docs/development/extending.md describes how to add one.
 """
 
 from __future__ import annotations

@@ -1,5 +1,9 @@
 """G1, G2: one machine lags, the power fails, and another machine is restored from a copy.
 
+The cases combine the two machines, the kind of copy, an earlier replacement, the start order and the sealing.
+Clients watch every partition throughout, and the test repairs the pool with the commands that ``mhsm status``
+prints.
+
 Two kinds of cases are equivalent, and are dropped. Machines 1 and 2 run the same processes, so swapping them
 changes nothing. A machine that is alone starts no etcd member, which each case asserts, so only the machine
 that starts last matters.

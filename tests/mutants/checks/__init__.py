@@ -1,1 +1,1 @@
-"""Disables each check behind a guarantee, and requires a test to fail. See docs/development/testing.md."""
+"""Disables each check behind a guarantee, and requires a test to fail. See README.md."""

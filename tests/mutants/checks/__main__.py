@@ -136,7 +136,7 @@ def _print_report(counts: dict[str, int], survivors: list[str], outdated: list[s
     for name, count in (counts | {"survivors": len(survivors)}).items():
         print(f"{count:5} {name.replace('_', ' ')}")
     if survivors or outdated:
-        print('See "Checks" in docs/development/testing.md.')
+        print("See tests/mutants/checks/README.md.")
 
 
 if __name__ == "__main__":
