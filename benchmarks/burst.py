@@ -249,15 +249,15 @@ def _describe(row: dict[str, Any]) -> str:
     )
 
 
-def main() -> int:
+def main(argv: list[str]) -> int:
     """Print one line for each burst, and return 1 if any misses its target."""
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = argparse.ArgumentParser(prog="benchmark burst", description=__doc__)
     parser.add_argument("--sizes", nargs="+", type=int, default=[1_000, 10_000], help="calls in a burst")
     parser.add_argument("--cases", nargs="+", choices=CASES, default=CASES)
     parser.add_argument("--clients", nargs="+", choices=CLIENTS, default=CLIENTS)
     parser.add_argument("--operations", nargs="+", choices=OPERATIONS, default=OPERATIONS)
     parser.add_argument("--json", action="store_true", help="print one JSON object")
-    arguments = parser.parse_args()
+    arguments = parser.parse_args(argv)
     if not all(size in _SIZES for size in arguments.sizes):
         parser.error(f"each size must be from {_SIZES[0]} to {_SIZES[-1]}")
     rows = []
@@ -279,7 +279,3 @@ def main() -> int:
     else:
         print(f"{len(rows) - missed} of {len(rows)} bursts met their target")
     return int(missed > 0)
-
-
-if __name__ == "__main__":
-    sys.exit(main())

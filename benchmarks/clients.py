@@ -67,14 +67,14 @@ def compare(samples: Mapping[str, Sequence[tuple[float, float]]]) -> dict[str, d
     return figures
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
+def main(argv: list[str]) -> int:
+    parser = argparse.ArgumentParser(prog="benchmark clients", description=__doc__)
     parser.add_argument("--against", metavar="COMMIT", required=True)
     parser.add_argument(
         "--pools", type=int, choices=range(1, 101), metavar="N", default=6, help="pairs of pools"
     )
     parser.add_argument("--json", action="store_true")
-    arguments = parser.parse_args()
+    arguments = parser.parse_args(argv)
     samples: dict[str, list[tuple[float, float]]] = {name: [] for name in (*_RATES, *_FAULTS)}
     with tempfile.TemporaryDirectory() as temporary:
         directory = Path(temporary)
@@ -107,7 +107,3 @@ def main() -> int:
             verdict = "met" if figure["within_target"] else "MISSED"
             print(f"{name:22}{figure['now']:8.0f}{figure['earlier']:9.0f}{figure['ratio']:7.2f}  {verdict}")
     return int(not all(figure["within_target"] for figure in figures.values()))
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -104,13 +104,13 @@ def _describe(row: dict[str, Any]) -> str:
     )
 
 
-def main() -> int:
+def main(argv: list[str]) -> int:
     """Print one line for each client and operation, and return 1 if any misses its target."""
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = argparse.ArgumentParser(prog="benchmark failing-key", description=__doc__)
     parser.add_argument("--clients", nargs="+", choices=CLIENTS, default=CLIENTS)
     parser.add_argument("--operations", nargs="+", choices=OPERATIONS, default=OPERATIONS)
     parser.add_argument("--json", action="store_true", help="print one JSON object")
-    arguments = parser.parse_args()
+    arguments = parser.parse_args(argv)
     rows = []
     with (
         temporary_data_directory("mhsm-benchmark-") as directory,
@@ -127,7 +127,3 @@ def main() -> int:
     if arguments.json:
         print(json.dumps({"runs": rows, "within_target": is_met}))
     return int(not is_met)
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -1,7 +1,5 @@
 """Simulates many pools on many machines: how often two concurrent failures cause an outage, and its extent.
 
-``python -m benchmarks.placement [--machines N] [--pools N] [--failures-a-year N] [--repair-hours N]``.
-
 A pool has three partitions on three machines and needs two of them. Machines fail randomly and independently,
 and are repaired one by one. *Scattered* pools use any three machines, the least loaded first. For *grouped*
 pools, the machines form groups of three, and each pool is placed in one group.
@@ -91,18 +89,20 @@ def simulate(fleet: Fleet, placements: list[Placement], draw: random.Random) -> 
     }
 
 
-def main() -> None:
+def main(argv: list[str]) -> int:
     """Simulate both ways, with the same failures; the output is one JSON object."""
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.placement", description=__doc__)
+    parser = argparse.ArgumentParser(prog="benchmark placement", description=__doc__)
     parser.add_argument("--machines", type=int, default=30)
     parser.add_argument("--pools", type=int, default=300)
     parser.add_argument("--failures-a-year", type=float, default=4.0, help="of one machine")
     parser.add_argument("--repair-hours", type=float, default=2.0)
     parser.add_argument("--years", type=int, default=2_000, help="simulated")
     parser.add_argument("--seed", type=int, default=1)
-    given = parser.parse_args()
-    if given.machines < PARTITIONS or given.pools < 1 or min(given.failures_a_year, given.repair_hours) <= 0:
-        parser.error("three machines at least, one pool, and times above 0")
+    given = parser.parse_args(argv)
+    if given.machines < PARTITIONS:
+        parser.error(f"--machines must be at least {PARTITIONS}")
+    if min(given.pools, given.failures_a_year, given.repair_hours, given.years) <= 0:
+        parser.error("--pools, --failures-a-year, --repair-hours and --years must be positive")
     fleet = Fleet(given.machines, given.pools, given.failures_a_year, given.repair_hours, given.years)
     found = {
         strategy.__name__: simulate(
@@ -111,7 +111,4 @@ def main() -> None:
         for strategy in (scattered, grouped)
     }
     print(json.dumps(found, indent=2))
-
-
-if __name__ == "__main__":
-    main()
+    return 0

@@ -9,7 +9,7 @@ import platform
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
@@ -21,15 +21,20 @@ import grpc
 
 from benchmarks import (
     after_idle,
+    burst,
+    clients,
     earlier,
+    failing_key,
     failover,
     faults,
     growth,
     headline,
     overload,
     pkcs11,
+    placement,
     secrets,
     vault,
+    writers,
 )
 from benchmarks.bench_pool import BenchmarkPool
 from benchmarks.operations import create_keys
@@ -135,6 +140,13 @@ PARTS: dict[str, Callable[[Plan, Path], dict[str, Any]]] = {
     "overload": _overload,
     "growth": _growth,
 }
+PARTS_WITH_OWN_OPTIONS: dict[str, Callable[[list[str]], int]] = {
+    "writers": writers.main,
+    "burst": burst.main,
+    "failing-key": failing_key.main,
+    "clients": clients.main,
+    "placement": placement.main,
+}
 
 
 def _measure(part: str | None, commit: str | None, plan: Plan, directory: Path) -> dict[str, Any]:
@@ -175,12 +187,13 @@ def _machine() -> dict[str, Any]:
     }
 
 
-def _arguments(argv: Sequence[str] | None) -> argparse.Namespace:
+def _arguments(argv: list[str]) -> argparse.Namespace:
     groups = ", ".join(earlier.GROUPS)
     parser = argparse.ArgumentParser(
         prog="benchmark",
         description="Measure a real pool on this machine.",
-        epilog="The part writers has its own options: see benchmark writers --help.",
+        epilog=f"Further parts have their own options: {', '.join(PARTS_WITH_OWN_OPTIONS)}. "
+        "See benchmark PART --help.",
     )
     parser.add_argument("part", nargs="?", choices=[*PARTS, *earlier.GROUPS], help="default: headline")
     parser.add_argument(
@@ -196,7 +209,7 @@ def _arguments(argv: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument("--output", type=Path, help="also write the JSON object to a new file")
     arguments = parser.parse_args(argv)
     if arguments.against and arguments.part in PARTS:
-        parser.error(f"with --against, the part must be one of: writers, {groups}")
+        parser.error(f"with --against, the part must be one of: writers, clients, {groups}")
     if not arguments.against and arguments.part in earlier.GROUPS:
         parser.error(f"{arguments.part} requires --against")
     if arguments.seconds is not None and not 0.1 <= arguments.seconds <= 60:
@@ -217,20 +230,13 @@ def _plan(arguments: argparse.Namespace) -> Plan:
     return plan
 
 
-def main(argv: Sequence[str] | None = None) -> int:
-    """Run a benchmark. The last line of standard output is one JSON object."""
+def _run_part(argv: list[str]) -> int:
+    """Run a part with the common options. The last line of standard output is one JSON object."""
     arguments = _arguments(argv)
     began = time.monotonic()
     result: dict[str, Any] = {"format": FORMAT, "machine": _machine()}
     with tempfile.TemporaryDirectory(prefix="mhsm-benchmark-") as temporary:
-        try:
-            result |= _measure(arguments.part, arguments.against, _plan(arguments), Path(temporary))
-        except KeyboardInterrupt:
-            _say("interrupted")
-            return 130
-        except (RuntimeError, TimeoutError) as error:
-            _say(str(error))
-            return 1
+        result |= _measure(arguments.part, arguments.against, _plan(arguments), Path(temporary))
     result["seconds"] = round(time.monotonic() - began, 1)
     if arguments.output:
         with arguments.output.open("x") as file:
@@ -244,5 +250,19 @@ def main(argv: Sequence[str] | None = None) -> int:
     return int(bool(problems))
 
 
+def main(argv: list[str]) -> int:
+    """Run a benchmark. The exit code is 1 if it misses a target or cannot finish."""
+    try:
+        if argv and argv[0] in PARTS_WITH_OWN_OPTIONS:
+            return PARTS_WITH_OWN_OPTIONS[argv[0]](argv[1:])
+        return _run_part(argv)
+    except KeyboardInterrupt:
+        _say("interrupted")
+        return 130
+    except (RuntimeError, TimeoutError) as error:
+        _say(str(error))
+        return 1
+
+
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(main(sys.argv[1:]))

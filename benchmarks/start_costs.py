@@ -44,7 +44,7 @@ def of_pytest_session(directory: Path, tree: Path) -> dict[str, float]:
     with _reaping_orphans():
         began = time.monotonic()
         try:
-            pytest_session.run(tree, project, tests=1)
+            pytest_session.run(tree, project)
         except subprocess.SubprocessError as error:
             raise RuntimeError(f"pytest failed with {tree}: {error}") from None
         seconds = time.monotonic() - began

@@ -27,7 +27,7 @@ def test_the_scripts_that_releases_documented_can_be_run() -> None:
 
 
 def test_the_generators_and_development_tools_can_be_run() -> None:
-    names = [*GENERATORS, "dev/console-screenshots", "dev/fetch-newest-etcd", "dev/sample-text"]
+    names = [*GENERATORS, "dev/console-screenshots", "dev/fetch-newest-etcd"]
     assert [name for name in names if not os.access(SCRIPTS / name, os.X_OK)] == []
 
 
