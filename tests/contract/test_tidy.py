@@ -12,6 +12,7 @@ import pytest
 
 from hsm_pool import errors
 from mhsm.error.v1 import reasons_pb2
+from mhsm.etcd.v3 import rpc_pb2
 from tests.support.running_pool import ROOT
 from tests.support.source_imports import imported_names
 
@@ -66,11 +67,13 @@ def test_no_file_contains_a_private_key() -> None:
         assert not re.search(marker, path.read_text(errors="replace")), path
 
 
-def test_the_store_client_avoids_unreliable_etcd_features() -> None:
-    """No lease, no progress notification, no automatic compaction (docs/development/store.md)."""
-    source = "".join(path.read_text() for path in (ROOT / "hsm_pool" / "partition" / "store").glob("*.py"))
-    for word in ("LeaseGrant", "LeaseKeepAlive", "progress_notify", "auto-compaction"):
-        assert word not in source
+def test_the_etcd_stubs_have_no_leases_or_progress_notifications() -> None:
+    """The guarantees must not depend on these features (docs/development/store.md)."""
+    messages = rpc_pb2.DESCRIPTOR.message_types_by_name.values()
+    fields = {field.name for message in messages for field in message.fields}
+    assert "start_revision" in fields
+    assert not fields & {"lease", "progress_notify", "progress_request"}
+    assert "Lease" not in rpc_pb2.DESCRIPTOR.services_by_name
 
 
 def test_errors_and_reasons_are_the_same_list() -> None:

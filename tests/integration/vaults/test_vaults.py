@@ -199,7 +199,7 @@ def everything(owner: VaultClient) -> list[Any]:
     paths += ["certificates/issuers/held-issuers", "certificates/contacts", "keys/held-keys/rotationpolicy"]
     paths += ["certificates/held-certificates/policy", "certificates/held-certificates/pending"]
     found = [body_of(owner("GET", f"/{path}")) for path in paths]
-    assert [len(one["value"]) for one in found[:6]] >= [1] * 6
+    assert all(listing["value"] for listing in found[:6])
     return found
 
 

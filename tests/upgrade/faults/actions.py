@@ -44,7 +44,6 @@ _OUTAGE_TIMEOUT_SECONDS = "4"
 class Outcome(NamedTuple):
     result: str
     """"ok", or the exit code and the error's reason."""
-    seconds: float
     errors: str
     """The end of standard error. It is not compared."""
 

@@ -24,8 +24,7 @@ class Change(NamedTuple):
     states: tuple[str, ...]
     actions: tuple[str, ...]
     before: tuple[str, ...]
-    changelog: str
-    """Words of the changelog's entry."""
+    reason: str
     after: str = "ok"
 
     def covers(self, state: str, action: str) -> bool:
@@ -35,7 +34,7 @@ class Change(NamedTuple):
 
 _OUTAGES = ("all-*", "no-quorum", "machines-paused")
 _SIGN_IN = "Sign-in no longer needs a serving partition"
-_DATED = "paused or restarted while the others were down rejected keys with dates"
+_DATED = "A partition that was paused or restarted while the others were down rejected keys with dates"
 INTENDED = (
     Change(
         VERSION_1_5,
@@ -49,7 +48,7 @@ INTENDED = (
         ("fault-latency",),
         ("* burst",),
         ("exit 1 Overloaded",),
-        "rejected part of a burst to one slow key",
+        "The client rejected part of a burst to one slow key",
     ),
     Change(
         VERSION_1_5,

@@ -38,15 +38,13 @@ def _reason(errors):
 
 def _run(functions, words):
     with tempfile.TemporaryFile("w+", errors="replace") as file:
-        began = time.monotonic()
         process = _context.Process(target=_call, args=(functions[words[0]], words, file))
         process.start()
         process.join()
-        seconds = time.monotonic() - began
         file.seek(0)
         errors = file.read()
     result = f"exit {process.exitcode} {_reason(errors)}".strip() if process.exitcode else "ok"
-    return {"result": result, "seconds": seconds, "errors": errors[-600:]}
+    return {"result": result, "errors": errors[-600:]}
 
 
 def _run_chain(functions, before_each, chain, output):

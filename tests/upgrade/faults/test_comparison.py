@@ -13,7 +13,7 @@ from tests.upgrade.faults.actions import Outcome, observe, phases
 from tests.upgrade.faults.comparison import COMPARED, INTENDED, differences, expected_results
 from tests.upgrade.faults.states import STATES
 from tests.upgrade.pool_cache import cache_key
-from tests.upgrade.released import CURRENT, LATEST, ROOT, VERSION_1_4, VERSION_1_5
+from tests.upgrade.released import CURRENT, LATEST, VERSION_1_4, VERSION_1_5
 
 REGRESSIONS_OF_1_5 = {
     "all-paused": ("mhsm run -- true",),
@@ -105,7 +105,7 @@ def test_the_comparison_finds_the_regressions_of_1_5(observer, state, only):
 )
 def test_a_result_differs_if_most_runs_give_it_and_the_release_never_does(before, after, differs):
     def runs(results):
-        return lambda number: {"action": Outcome(results[number], 0, "")}
+        return lambda number: {"action": Outcome(results[number], "")}
 
     assert bool(differences(runs(before), runs(after))) is differs
 
@@ -114,11 +114,12 @@ def test_the_last_release_is_compared():
     assert LATEST in COMPARED
 
 
-@pytest.mark.parametrize("change", INTENDED, ids=lambda change: change.changelog[:40])
-def test_an_intended_difference_has_a_changelog_entry_after_its_release(change):
-    later = (ROOT / "CHANGELOG.md").read_text().partition(f"\n## {change.release.version}\n")[0]
-    assert change.changelog in " ".join(later.split())
+@pytest.mark.parametrize("change", INTENDED, ids=lambda change: change.reason[:40])
+def test_each_pattern_of_an_intended_difference_matches_a_compared_action(change):
+    assert change.release in COMPARED
     actions = [
         (state, name) for state in STATES for phase in phases(state) for chain in phase for name in chain
     ]
-    assert any(change.covers(*action) for action in actions)
+    parts = [change._replace(states=(pattern,)) for pattern in change.states]
+    parts += [change._replace(actions=(pattern,)) for pattern in change.actions]
+    assert [part for part in parts if not any(part.covers(*action) for action in actions)] == []

@@ -90,6 +90,14 @@ def test_only_a_large_store_defers_updates_of_its_database_file(
     assert any(flag.startswith("--backend-batch-interval=") for flag in given) == deferred
 
 
+@pytest.mark.parametrize("version", [(3, 4, 0), (3, 5, 30), (3, 6, 0), (3, 7, 0)])
+@pytest.mark.parametrize("joining", [False, True])
+def test_automatic_compaction_is_off(member: StoreMemberSettings, version: Version, joining: bool) -> None:
+    """Only the partitions know which revisions they have applied."""
+    given = command_of(member, version, joining=joining, comparing=True)
+    assert [flag for flag in given if flag.startswith("--auto-compaction")] == []
+
+
 def test_cipher_suites_have_names_that_old_builds_know(member: StoreMemberSettings) -> None:
     """conda-forge's 3.4.16, built with Go 1.13, exits on TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256."""
     given = command_of(member, (3, 4, 16), joining=False, comparing=False)
