@@ -14,6 +14,7 @@ from urllib.parse import urlencode, urlsplit
 
 from hsm_pool import limits
 from hsm_pool.client import effects, real_clock, tokens
+from hsm_pool.client.cloud_errors import CloudError
 from hsm_pool.client.connection import Connection, GatewayConnection
 from hsm_pool.common.azure import azure_hosts
 
@@ -23,24 +24,6 @@ _RESPONSE_BYTES_MAX: Final = 16 * 1024 * 1024
 _PAGES_MAX: Final = 2_000
 
 Document = dict[str, Any]
-
-
-class CloudError(OSError):
-    """A simulated Azure service did not respond, or rejected a request.
-
-    Attributes:
-        status: The HTTP status, or 0 if there was no response.
-        error: Azure's error object, with ``code``, ``message`` and optional ``details``; or empty.
-    """
-
-    def __init__(self, message: str, status: int = 0, error: Document | None = None) -> None:
-        super().__init__(message)
-        self.status = status
-        self.error = error or {}
-
-
-class OutcomeUnknown(CloudError):
-    """An operation was requested, and may still be running."""
 
 
 class CloudClient:

@@ -12,8 +12,8 @@ from functools import cached_property
 from typing import Final
 
 from hsm_pool.cli.access.role_commands import definitions
+from hsm_pool.client.cloud_errors import CloudError
 from hsm_pool.client.pool import Pool
-from hsm_pool.cloud.client import CloudError
 from hsm_pool.common.azure import action_patterns
 from hsm_pool.common.azure.resource_ids import SUBSCRIPTION_KEY, ResourceId, contains
 from hsm_pool.common.guids import GUID

@@ -10,8 +10,9 @@ from itertools import islice
 from typing import Final
 
 from hsm_pool.client import tokens
+from hsm_pool.client.cloud_errors import CloudError
 from hsm_pool.client.connection import GatewayConnection
-from hsm_pool.cloud.client import CloudClient, CloudError, Document, sign_in
+from hsm_pool.cloud.client import CloudClient, Document, sign_in
 from hsm_pool.common.azure import azure_hosts
 from hsm_pool.console.clients import ADMINISTRATOR, Clients, token_caller
 from hsm_pool.errors import PermissionDenied

@@ -10,8 +10,8 @@ import click
 from hsm_pool.cli.common.exit_codes import LOCKED, UNKNOWN, UNREACHABLE, Failure
 from hsm_pool.cli.common.failures import failure_of
 from hsm_pool.cli.common.suggestions import hint_lines
+from hsm_pool.client.cloud_errors import CloudError
 from hsm_pool.client.connection import NoClient, NoConnection
-from hsm_pool.cloud.client import CloudError
 from hsm_pool.console import permissions
 from hsm_pool.errors import MHSMError, NotActivated, PermissionDenied, Unauthenticated
 from security_domain.errors import SecurityDomainError

@@ -15,9 +15,9 @@ from starlette.responses import HTMLResponse, Response
 
 from hsm_pool.cli.common.suggestions import COMMAND
 from hsm_pool.client import principal_names
+from hsm_pool.client.cloud_errors import CloudError
 from hsm_pool.client.connection import NoConnection
 from hsm_pool.client.pool import Pool
-from hsm_pool.cloud.client import CloudError
 from hsm_pool.console import assignments, directory, text
 from hsm_pool.console.audit_feed import AuditFeed, Verification
 from hsm_pool.console.clients import APPLICATION, Clients, Operand

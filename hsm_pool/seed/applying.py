@@ -20,9 +20,9 @@ from hsm_pool import limits
 from hsm_pool.client import batch_calls, calls, principal_names, region_pair
 from hsm_pool.client.builders import testing_calls
 from hsm_pool.client.calls import Call
+from hsm_pool.client.cloud_errors import CloudError
 from hsm_pool.client.connection import Connection, load_running
 from hsm_pool.client.pool import Pool
-from hsm_pool.cloud.client import CloudError
 from hsm_pool.cloud.region_controls import Regions
 from hsm_pool.common.network.request_bounds import ITEMS_MAX
 from hsm_pool.data_directory import development_client

@@ -17,9 +17,10 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
+from hsm_pool.client.cloud_errors import CloudError
 from hsm_pool.client.connection import Connection
 from hsm_pool.client.pool import Pool
-from hsm_pool.cloud.client import CloudClient, CloudError, Document
+from hsm_pool.cloud.client import CloudClient, Document
 from hsm_pool.cloud.deploy import azd, deploying
 from hsm_pool.cloud.deploy.deploying import QUERY, Deployment
 from hsm_pool.cloud.deploy.template_files import TemplateFile

@@ -14,8 +14,9 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote
 
+from hsm_pool.client.cloud_errors import CloudError
 from hsm_pool.client.connection import Connection
-from hsm_pool.cloud.client import CloudClient, CloudError, Document
+from hsm_pool.cloud.client import CloudClient, Document
 from hsm_pool.cloud.deploy.deploying import QUERY
 from hsm_pool.common.azure.azure_policy import pool_policy
 from hsm_pool.common.files.file_locks import try_lock

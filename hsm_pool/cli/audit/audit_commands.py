@@ -25,7 +25,6 @@ from hsm_pool.cli.audit.audit_files import (
     root_file,
 )
 from hsm_pool.cli.audit.audit_proof_commands import prove, verify_proof
-from hsm_pool.cli.audit.azure_format import azure_lines
 from hsm_pool.cli.common.exit_codes import UNREACHABLE, VERIFICATION, fail
 from hsm_pool.cli.common.files import refuse_existing
 from hsm_pool.cli.common.input_files import read_bounded
@@ -224,6 +223,8 @@ def query(
 
         entries = merge(*map(read_log, outages.available), key=lambda entry: entry.record.time)
         if schema == "azure":
+            from hsm_pool.cli.audit.azure_format import azure_lines  # only this schema needs the cloud
+
             lines = azure_lines(pool.connection, (entry.record for entry in entries))
         else:
             lines = (_line(entry, as_json=common.as_json) for entry in entries)

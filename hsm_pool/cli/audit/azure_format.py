@@ -7,8 +7,9 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from hsm_pool.cli.common.terminal import echo
+from hsm_pool.client.cloud_errors import CloudError
 from hsm_pool.client.connection import Connection, NoConnection, load_connection
-from hsm_pool.cloud.client import CloudClient, CloudError
+from hsm_pool.cloud.client import CloudClient
 from hsm_pool.cloud.diagnostics.records import Resource, SeenWrites, to_lines
 from hsm_pool.cloud.documents import Document
 from hsm_pool.common.audit.audit_record import AuditRecord

@@ -12,6 +12,7 @@ from hsm_pool.cli.common import inactive_pool, programs
 from hsm_pool.cli.common.exit_codes import FAILED, LOCKED, QUORUM, UNKNOWN, UNREACHABLE, VERIFICATION, Failure
 from hsm_pool.cli.common.suggestions import hints_for_error, quote, with_pool_options
 from hsm_pool.client import user_directories
+from hsm_pool.client.cloud_errors import CloudError, OutcomeUnknown
 from hsm_pool.client.connection import (
     NoClient,
     NoConnection,
@@ -21,7 +22,6 @@ from hsm_pool.client.connection import (
 )
 from hsm_pool.client.errors import NoResponse, PoolUnreachable, SignatureInvalid
 from hsm_pool.client.transport.outages import UNAVAILABLE_PARTITION
-from hsm_pool.cloud.client import CloudError, OutcomeUnknown
 from hsm_pool.errors import (
     AlreadyActivated,
     AvailabilityError,

@@ -174,3 +174,8 @@ def _client_option(default: str) -> Decorator:
 
 as_administrator = combine(_client_option("administrator"), common_options)
 as_application = combine(_client_option("application"), common_options)
+vault_option = functools.partial(click.option, "--vault", envvar="MHSM_VAULT", show_envvar=True)
+using_keys = combine(
+    vault_option(default="", help="Name of the vault; by default the Managed HSM."), as_application
+)
+"""The options of a key command."""

@@ -18,10 +18,9 @@ from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import fail_on_parse_error, read_bounded, read_value
 from hsm_pool.cli.common.lazy import LazyGroup
-from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, CommonOptions, as_application
+from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, CommonOptions, as_application, using_keys
 from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.keys.key_output import argument, resource
-from hsm_pool.cli.vaults.vault_objects import using_keys
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.keys import algorithms
 from hsm_pool.common.keys.key_kinds import KeyOperation

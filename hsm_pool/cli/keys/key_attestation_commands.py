@@ -12,12 +12,11 @@ from cryptography.hazmat.primitives import serialization
 
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import errors_for_file, fail_on_parse_error, read_bounded, read_value
-from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, CommonOptions, directory_options
+from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, CommonOptions, directory_options, using_keys
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.keys.key_output import resource
 from hsm_pool.cli.security_domain.evidence_files import AnchorOptions, load_roots, root_options
-from hsm_pool.cli.vaults.vault_objects import using_keys
 from hsm_pool.errors import EvidenceRefused
 from hsm_pool.partition.attestation.key_attestation import KeyAttestation, verify
 from security_domain import key_files

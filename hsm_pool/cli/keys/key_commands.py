@@ -20,6 +20,7 @@ from hsm_pool.cli.common.options import (
     CommonOptions,
     combine,
     request_id_option,
+    using_keys,
     yes_option,
 )
 from hsm_pool.cli.common.prompts import confirm_by_name
@@ -42,7 +43,6 @@ from hsm_pool.cli.keys.release_policy_options import (
     read_release_policy,
     release_policy_options,
 )
-from hsm_pool.cli.vaults.vault_objects import using_keys
 from hsm_pool.client import key_material
 from hsm_pool.common.keys.algorithms import AKP_SIZES_BITS, ALGORITHMS, RSA_EXPONENT, RSA_EXPONENTS
 from hsm_pool.common.keys.key_kinds import Curve, KeyOperation, KeyType

@@ -12,12 +12,11 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from hsm_pool.cli.common.exit_codes import UNREACHABLE, fail
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import errors_for_file, read_bounded, read_token
-from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, CommonOptions, directory_options
+from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, CommonOptions, directory_options, using_keys
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.keys.key_output import resource
 from hsm_pool.cli.keys.release_policy_options import attestation_token_option, response_output_option
-from hsm_pool.cli.vaults.vault_objects import using_keys
 from hsm_pool.client.connection import load_connection
 from hsm_pool.client.tokens import NoIssuer, development_attestation, development_authority
 from hsm_pool.limits import TOKEN_BYTES_MAX

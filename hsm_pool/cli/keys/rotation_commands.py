@@ -6,10 +6,9 @@ import click
 from google.protobuf.json_format import MessageToDict
 
 from hsm_pool.cli.common.lazy import LazyGroup
-from hsm_pool.cli.common.options import CommonOptions, request_id_option
+from hsm_pool.cli.common.options import CommonOptions, request_id_option, using_keys
 from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.keys.key_output import resource, show_key
-from hsm_pool.cli.vaults.vault_objects import using_keys
 from hsm_pool.partition.core.objects.rotation import duration_days
 from mhsm.keys.v1 import keys_pb2
 

@@ -9,11 +9,10 @@ import click
 from hsm_pool.cli.common.any_case import AnyCase
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import read_bounded, read_token
-from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, CommonOptions
+from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, CommonOptions, using_keys
 from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.keys.key_output import argument, resource
 from hsm_pool.cli.keys.release_policy_options import attestation_token_option, response_output_option
-from hsm_pool.cli.vaults.vault_objects import using_keys
 from hsm_pool.common.keys import algorithms
 from hsm_pool.common.keys.key_kinds import KeyOperation
 from hsm_pool.limits import PAYLOAD_BYTES_MAX, TOKEN_BYTES_MAX

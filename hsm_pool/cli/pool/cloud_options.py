@@ -17,7 +17,6 @@ from hsm_pool.cli.common.options import EXISTING_FILE, Decorator, combine
 from hsm_pool.cli.common.terminal import echo, warn
 from hsm_pool.client.connection import Connection, GatewayConnection, NotAClientDirectory, load_running
 from hsm_pool.client.waiting import attempts
-from hsm_pool.cloud.routing import routes
 from hsm_pool.common.azure import microsoft_applications
 from hsm_pool.data_directory import cloud_settings, development_client
 
@@ -209,6 +208,8 @@ def refuse_hosted(directory: Path) -> None:
 
 def await_hosted_pools(directory: Path, first_pool_name: str, timeout_seconds: int) -> None:
     """Wait for the Managed HSMs that Resource Manager created, and warn of each that does not start."""
+    from hsm_pool.cloud.routing import routes  # only a pool with a gateway needs the cloud
+
     announced = False
     for is_last in attempts(timeout_seconds, _HOSTED_POLL_SECONDS):
         hsms = routes.read(directory / routes.FILE).hsms

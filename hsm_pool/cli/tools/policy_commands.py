@@ -19,7 +19,8 @@ from hsm_pool.cli.common.output import format_count
 from hsm_pool.cli.common.progress import progress_bars
 from hsm_pool.cli.pool import cloud_options
 from hsm_pool.cli.pool.programs.network_options import network_option, origin_of, own_gateway
-from hsm_pool.cloud.client import CloudClient, CloudError
+from hsm_pool.client.cloud_errors import CloudError
+from hsm_pool.cloud.client import CloudClient
 from hsm_pool.common.azure.azure_policy.model import AssignedRule, Effect
 from hsm_pool.data_directory.pool_files import SEED_EXCLUSIONS
 from hsm_pool.tools.policy import policy_report

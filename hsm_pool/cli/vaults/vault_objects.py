@@ -2,24 +2,18 @@
 
 from __future__ import annotations
 
-from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from hsm_pool.cli.common.options import as_application, combine
+from hsm_pool.cli.common.options import as_application, combine, vault_option
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message
 
 version_option = click.option("--version", default="", help="Version to use; by default the newest.")
-_vault_option = partial(click.option, "--vault", envvar="MHSM_VAULT", show_envvar=True)
-in_vault = combine(_vault_option(required=True, help="Name of the vault."), as_application)
+in_vault = combine(vault_option(required=True, help="Name of the vault."), as_application)
 """The options of a secret or certificate command."""
-using_keys = combine(
-    _vault_option(default="", help="Name of the vault; by default the Managed HSM."), as_application
-)
-"""The options of a key command."""
 
 
 def resource_name(vault: str, collection: str, name: str, version: str = "") -> str:

@@ -18,8 +18,9 @@ from typing import Any, Final
 
 from hsm_pool import limits
 from hsm_pool.client import tokens
+from hsm_pool.client.cloud_errors import CloudError
 from hsm_pool.client.connection import Connection
-from hsm_pool.cloud.client import CloudClient, CloudError
+from hsm_pool.cloud.client import CloudClient
 from hsm_pool.cloud.deploy.deploying import QUERY, Deployment
 from hsm_pool.cloud.deploy.template_files import TemplateFile
 from hsm_pool.cloud.templates import values

@@ -13,7 +13,8 @@ from typing import Any, Final
 from urllib.parse import quote
 
 from hsm_pool.client import real_clock
-from hsm_pool.cloud.client import CloudClient, CloudError, Document, OutcomeUnknown
+from hsm_pool.client.cloud_errors import CloudError, OutcomeUnknown
+from hsm_pool.cloud.client import CloudClient, Document
 from hsm_pool.cloud.deploy.template_files import TemplateFile
 from hsm_pool.cloud.resource_manager.deployments.diagnostics import ROUTINE_CODES
 

@@ -10,8 +10,9 @@ from functools import cache, partial
 from typing import Final
 
 from hsm_pool.client import tokens
+from hsm_pool.client.cloud_errors import CloudError
 from hsm_pool.client.connection import Connection, GatewayConnection
-from hsm_pool.cloud.client import CloudClient, CloudError, sign_in
+from hsm_pool.cloud.client import CloudClient, sign_in
 from hsm_pool.cloud.programs.environment import OTHER_SIGN_IN
 from hsm_pool.common.azure import azure_hosts
 from hsm_pool.common.azure.placeholder_text import contains_placeholder

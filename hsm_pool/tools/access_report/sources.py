@@ -11,11 +11,12 @@ from pathlib import Path
 from typing import Final
 
 from hsm_pool.client import principal_names
+from hsm_pool.client.cloud_errors import CloudError
 from hsm_pool.client.connection import Connection, NoClient, NoConnection
 from hsm_pool.client.pool import Pool
 from hsm_pool.client.region_files import RegionFiles, condition
 from hsm_pool.client.region_pair import region_directories
-from hsm_pool.cloud.client import CloudClient, CloudError
+from hsm_pool.cloud.client import CloudClient
 from hsm_pool.common.azure import action_patterns, azure_hosts
 from hsm_pool.common.azure.resource_ids import ResourceId
 from hsm_pool.common.guids import GUID

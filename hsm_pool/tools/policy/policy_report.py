@@ -11,7 +11,8 @@ from dataclasses import dataclass, field
 from typing import Final
 from urllib.parse import quote
 
-from hsm_pool.cloud.client import CloudClient, CloudError, Document
+from hsm_pool.client.cloud_errors import CloudError
+from hsm_pool.cloud.client import CloudClient, Document
 from hsm_pool.cloud.resource_manager.policy import assignments
 from hsm_pool.common.azure import action_patterns, azure_hosts
 from hsm_pool.common.azure.azure_policy.model import (

@@ -30,7 +30,8 @@ from hsm_pool import seed
 from hsm_pool.client import tokens
 from hsm_pool.cloud.messages import Request
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
-from hsm_pool.cloud.client import CloudClient, CloudError
+from hsm_pool.cloud.client import CloudClient
+from hsm_pool.client.cloud_errors import CloudError
 from hsm_pool.errors import DisallowedByPolicy
 
 def assert_denied(pool, vault="kv1"):

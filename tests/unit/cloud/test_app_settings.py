@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from hsm_pool.cloud.client import CloudError
+from hsm_pool.client.cloud_errors import CloudError
 from hsm_pool.cloud.programs import app_settings
 from hsm_pool.common.azure import placeholder_text
 

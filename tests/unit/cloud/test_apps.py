@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from hsm_pool.cloud.client import CloudError
+from hsm_pool.client.cloud_errors import CloudError
 from hsm_pool.cloud.programs import app_settings
 from tests.unit.cloud.managed_identities import APP, BOTH, HERE, ONE, TWO, Tenant
 from tests.unit.cloud.resource_manager import ADMIN, GROUP

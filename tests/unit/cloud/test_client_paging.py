@@ -2,7 +2,8 @@
 
 import pytest
 
-from hsm_pool.cloud.client import CloudClient, CloudError
+from hsm_pool.client.cloud_errors import CloudError
+from hsm_pool.cloud.client import CloudClient
 
 
 class Pages(CloudClient):

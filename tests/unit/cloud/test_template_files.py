@@ -10,7 +10,7 @@ from click.testing import CliRunner
 
 from hsm_pool.cli.common.failures import failure_of
 from hsm_pool.cli.main import mhsm
-from hsm_pool.cloud.client import CloudError, OutcomeUnknown
+from hsm_pool.client.cloud_errors import CloudError, OutcomeUnknown
 from hsm_pool.cloud.deploy import deploying
 from hsm_pool.cloud.deploy.template_files import TemplateFile
 from security_domain.errors import UnreadableFile
