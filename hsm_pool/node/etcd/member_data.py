@@ -36,9 +36,9 @@ _SET_MEMBER: Final = 1301
 _ENTRY_RECORD: Final = 2
 _VARINT: Final = rb"[\x80-\xff]{0,9}[\0-\x7f]"
 _ENTRY_START: Final = re.compile(
-    rb"\0{4}[\0\x81-\x87]\x08\x02\x10%b\x1a%b(\x08\0\x10%b\x18%b)" % ((_VARINT,) * 4)
+    rb"\0{4}[\0\x81-\x87]\x08\x02\x10%b\x1a%b(?:\x08\0)?(\x10%b\x18%b)" % ((_VARINT,) * 4)
 )
-"""Matches a record from the fourth byte of its size, and captures its entry's type, term and index."""
+"""Matches an entry from the fourth byte of its size, and captures its term and index. 3.7 omits the type."""
 _PROBE_INTERVAL_BYTES: Final = 512 * 1024
 _PROBE_BYTES: Final = 4096
 _APPLIED_INDEX: Final = re.compile(rb"consistent_index(\0\0.{6})", re.DOTALL)

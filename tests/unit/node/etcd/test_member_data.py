@@ -31,12 +31,13 @@ def message(*fields: int | bytes) -> bytes:
 
 @pytest.mark.parametrize("snapshot", [0, 1, ENTRIES // 2, ENTRIES - 1, ENTRIES])
 @pytest.mark.parametrize("unused_bytes", [0, 2**21])
-def test_only_the_tail_is_read_and_it_is_complete(tmp_path, seed, snapshot, unused_bytes):
+@pytest.mark.parametrize("omitted", [b"", message(0)], ids=["etcd-3.4", "etcd-3.7"])
+def test_only_the_tail_is_read_and_it_is_complete(tmp_path, seed, snapshot, unused_bytes, omitted):
     rng = random.Random(seed)
     records = []
     for index in range(1, ENTRIES + 1):
         request = message(index, b"PUT", b"/0/version", rng.randbytes(rng.randrange(500, 950)))
-        records.append(message(2, rng.getrandbits(32), message(0, 7, index, request)))
+        records.append(message(2, rng.getrandbits(32), message(0, 7, index, request).removeprefix(omitted)))
     member_logs.create(tmp_path)
     member_logs.append(tmp_path, *records)
     segment = member_logs.segment_of(tmp_path)
