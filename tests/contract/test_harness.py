@@ -95,6 +95,7 @@ def test_shards_divide_the_full_run_and_keep_modules_whole(run):
     assert 0 < len(first) == 3 * len({test.partition("::")[0] for test in first}) < 24
 
 
+@pytest.mark.full
 def test_shards_are_balanced_by_recorded_duration(run, tmp_path):
     seconds = {"a": 10, "b": 20, "c": 60, "d": 30}
     record = tmp_path / "tests/support/durations/full.txt"
@@ -137,6 +138,7 @@ def test_a_tier_selects_its_tests_and_lists_only_their_programs(run, tmp_path, o
     assert (tmp_path / "needs.txt").read_text().split() == sorted(expected)
 
 
+@pytest.mark.full
 def test_a_named_test_does_not_change_the_tier_of_other_paths(run):
     module = "def test_plain(): pass\n@pytest.mark.slow\n@pytest.mark.soak\ndef test_long(): pass"
     arguments = ("--collect-only", "--quick", "tests/test_a.py", "tests/test_b.py::test_long")
@@ -144,6 +146,7 @@ def test_a_named_test_does_not_change_the_tier_of_other_paths(run):
     assert re.findall(r"test_(.).py::test_(\w+)", output) == [("a", "plain"), ("b", "long")]
 
 
+@pytest.mark.full
 def test_a_shuffle_is_reproducible_and_keeps_the_users_of_a_fixture_together(run):
     module = """
         @pytest.fixture(scope="module", params=["a", "b"])
@@ -188,6 +191,7 @@ def test_a_shuffle_is_reproducible_and_keeps_the_users_of_a_fixture_together(run
     assert f"{len(plain)} passed" in run(modules, "--shuffle=1", "-pxdist.plugin", "--numprocesses=2")
 
 
+@pytest.mark.full
 def test_extra_retries_are_listed_once_by_test(run):
     module = """
         from tests.support.retries import report_retry
@@ -264,6 +268,7 @@ def test_the_basic_requirements_are_part_of_the_test_requirements():
     assert set(basic) <= set(test)
 
 
+@pytest.mark.full
 def test_failures_are_printed_at_once_and_the_slowest_groups_at_the_end(run):
     modules = {
         "test_a.py": "def test_fails(): assert 1 == 2",
@@ -279,6 +284,7 @@ def test_failures_are_printed_at_once_and_the_slowest_groups_at_the_end(run):
     assert re.findall(r" [1-9]\d* s  (.*)", output) == ["tests/test_b.py"]
 
 
+@pytest.mark.full
 def test_only_the_data_that_a_failed_test_could_have_used_is_kept(run, tmp_path):
     fixtures = """
         def filled(directory, name):
@@ -306,6 +312,7 @@ def test_only_the_data_that_a_failed_test_could_have_used_is_kept(run, tmp_path)
     assert {path.stem for path in tmp_path.glob("base/*/*.data")} == {"test_a", "test_fails"}
 
 
+@pytest.mark.full
 def test_three_processes_run_at_most_two_pools(run):
     module = """
         import pathlib, time
@@ -335,6 +342,7 @@ def test_a_group_stays_in_one_process_and_the_third_process_runs_no_pool(run):
     assert {module for worker, module in runs if worker == third} == {"c"}
 
 
+@pytest.mark.full
 def test_two_pools_run_first_and_a_tests_own_pool_before_the_pool_of_its_module(run):
     module = """
         pytestmark = pytest.mark.pool

@@ -25,6 +25,7 @@ def rehearse(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.longer_with_soak
+@pytest.mark.full
 def test_a_lost_pool_is_recovered_whole(soak: bool, seed: int) -> None:
     """G1, G4: every key, version and attribute is recovered; signatures and ciphertexts interoperate."""
     count = 2000 if soak else 100

@@ -90,7 +90,7 @@ def active_pool(make_pool: Callable[..., RunningPool]) -> RunningPool:
         *(full_only("killed", down, "ACTIVE_POOL") for down in range(3)),
         full_only("drained", 0, "ACTIVE_POOL"),
         ("drained", 1, "CORE"),
-        ("drained", 2, "CORE"),
+        full_only("drained", 2, "CORE"),
         full_only("paused", 0, "ACTIVE_POOL"),
     ],
 )

@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.selection import full_only
 from tests.support import forked_cli
 from tests.support.running_pool import until
 
@@ -54,7 +55,12 @@ def run_without_shell(command: str, cwd: Path) -> subprocess.CompletedProcess[st
 
 @pytest.mark.parametrize(
     "command",
-    ["mhsm --help", "mhsm ceremony list", "mhsm ceremony run activation --dry-run", "fabric --help"],
+    [
+        "mhsm --help",
+        "mhsm ceremony list",
+        full_only("mhsm ceremony run activation --dry-run"),
+        "fabric --help",
+    ],
 )
 def test_broken_full_or_closed_standard_output_causes_no_traceback(command: str, tmp_path: Path) -> None:
     assert ended(f"{command} | true", tmp_path).returncode in (0, 1)

@@ -6,6 +6,7 @@ import sys
 
 import pytest
 
+from tests.selection import full_only
 from tests.support.company_proxy import INTERNAL_HOST, OUTSIDE_HOST, company_network
 from tests.support.kernel import needs_mounts
 
@@ -67,9 +68,9 @@ def shell(tmp_path_factory):
 @pytest.mark.parametrize(
     "script",
     [
-        'eval "$(mhsm env)"; PROGRAM',
+        full_only('eval "$(mhsm env)"; PROGRAM'),
         'eval "$(mhsm env --proxy)"; PROGRAM; mhsm run --allow-host a.test PROGRAM',
-        "mhsm run mhsm run --allow-host a.test PROGRAM",
+        full_only("mhsm run mhsm run --allow-host a.test PROGRAM"),
         pytest.param(f"mhsm run --isolate --allow-host {INTERNAL_HOST} PROGRAM", marks=needs_mounts),
         pytest.param(
             f"mhsm run --isolate --allow-host {INTERNAL_HOST} mhsm run --allow-host {INTERNAL_HOST} PROGRAM",

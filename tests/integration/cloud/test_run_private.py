@@ -6,6 +6,7 @@ import json
 
 import pytest
 
+from tests.selection import full_only
 from tests.support.running_pool import ROOT
 from tests.support.unprivileged_machine import MHSM, TOKEN, Machine, unprivileged_machine
 
@@ -57,13 +58,13 @@ def machine(tmp_path_factory):
     ("options", "script", "curl", "expected"),
     [
         (PRIVATE, WITH_IDENTITY, (), "plaintext"),
-        (PRIVATE, WITH_SECRET, (), "plaintext"),
-        ((*PRIVATE, "--isolate"), WITH_IDENTITY, (), "plaintext"),
+        full_only(PRIVATE, WITH_SECRET, (), "plaintext"),
+        full_only((*PRIVATE, "--isolate"), WITH_IDENTITY, (), "plaintext"),
         ((*PRIVATE, "--isolate"), WITH_SECRET, ("--noproxy", "*"), "plaintext"),
         ((*PRIVATE, "--as", "stranger"), WITH_SECRET, (), "ForbiddenByRbac"),
         ((), WITH_IDENTITY, (), "ForbiddenByFirewall"),
-        (("--allow-host", "localhost:1"), WITH_SECRET, (), "ForbiddenByFirewall"),
-        (("--isolate",), WITH_SECRET, ("--noproxy", "*"), "ForbiddenByFirewall"),
+        full_only(("--allow-host", "localhost:1"), WITH_SECRET, (), "ForbiddenByFirewall"),
+        full_only(("--isolate",), WITH_SECRET, ("--noproxy", "*"), "ForbiddenByFirewall"),
     ],
     ids=["identity", "secret", "isolated", "no-proxy", "no-role", "public", "own-gateway", "public-isolated"],
 )

@@ -178,6 +178,7 @@ def is_settled(pool: RunningPool, index: int) -> bool:
     return (directory / "floor").exists() and active["confirmed"] and active["previous"] != 1
 
 
+@pytest.mark.full
 def test_a_patch_under_load(first_roll_out: RollOut) -> None:
     """G5: no operation fails, and at most one partition is out of service at a time."""
     first_roll_out.check(old=0, new=1)

@@ -86,6 +86,7 @@ def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[OperatedMachi
         yield machines
 
 
+@pytest.mark.full
 def test_g2_a_key_created_on_one_machine_works_on_the_others(machines: OperatedMachines) -> None:
     machines.use("mhsm key create signer --type EC --curve P-256")
     sign_on_each(machines, "signer")

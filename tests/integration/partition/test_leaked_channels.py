@@ -14,7 +14,7 @@ import pytest
 from hsm_pool.client.pool import Pool
 from tests.support.running_pool import ROOT, PoolAccess, logs, mhsm
 
-pytestmark = [pytest.mark.pool(own=True), pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.pool(own=True), pytest.mark.slow, pytest.mark.full, pytest.mark.timeout(600)]
 
 LIMITS = {"soft": "-Sn", "hard": "-n"}
 
@@ -34,9 +34,9 @@ def limited_pool(tmp_path, limit):
     ("limit", "kind", "count"),
     [
         ("hard", "plain", 3_300),  # 1,100 for each partition, which exceeds its open files
-        pytest.param("soft", "plain", 5_000, marks=pytest.mark.full),
-        pytest.param("soft", "balanced", 5_000, marks=pytest.mark.full),
-        pytest.param("hard", "balanced", 5_000, marks=pytest.mark.full),
+        ("soft", "plain", 5_000),
+        ("soft", "balanced", 5_000),
+        ("hard", "balanced", 5_000),
     ],
 )
 def test_another_principal_is_served_beside_leaked_channels(limited_pool, limit, kind, count):

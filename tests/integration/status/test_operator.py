@@ -15,17 +15,16 @@ from tests.support.running_pool import ROOT
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
-GATE = (
-    Incident("OneMachine", False, ("two-members-paused",)),
-    Incident("OneMachine", False, ("copied-while-running",)),
-)
+GATE = Incident("OneMachine", False, ("copied-while-running",))
+SINGLES = [GATE, *(incident for incident in incidents.singles() if incident != GATE)]
+"""A new state changes the kinds of pool that the later states get, which must not remove the gate's case."""
 PAIRS = 110
 """Each test has its own seed, so about five pairs occur twice."""
 
 
 def marks_of(incident):
     (state,) = incident.states
-    if incident not in GATE:
+    if incident != GATE:
         yield pytest.mark.full
         yield pytest.mark.independent
     if incident.site != "InProcess":
@@ -44,7 +43,7 @@ def prepared(parent, incident):
 
 
 @pytest.mark.parametrize(
-    "incident", [pytest.param(each, marks=list(marks_of(each)), id=str(each)) for each in incidents.singles()]
+    "incident", [pytest.param(each, marks=list(marks_of(each)), id=str(each)) for each in SINGLES]
 )
 def test_the_advice_leads_out_of_a_state(incident, parent, tmp_path, make_api_pool, seed):
     if incident.states[0].needs_namespace:

@@ -122,6 +122,7 @@ def own_pool(project):
     project.stop_pool()
 
 
+@pytest.mark.full
 def test_two_clocks(project):
     clocks = ["freezegun-past-frozen", "time_machine-future-ticking"]
     for plugin in PLUGINS:

@@ -68,6 +68,7 @@ def test_a_request_is_found_although_the_order_changes(sweep):
     assert outcomes(sweep(script)) == {"KeyCreate a": "coped", "KeyCreate b": "failed"}
 
 
+@pytest.mark.full
 def test_a_name_that_changes_after_the_clean_runs_is_still_tested(sweep):
     script = "echo >>runs; name=day-$(($(wc -l <runs) / 3)); create $name || create $name"
     assert outcomes(sweep(script)) == {"KeyCreate day-0": "coped"}
@@ -87,6 +88,7 @@ def test_an_outage_exposes_an_error_that_is_swallowed_after_the_retries(sweep):
     assert [case["outcome"] for case in cases] == ["coped", "failed"]
 
 
+@pytest.mark.full
 def test_an_outage_outlasts_any_number_of_retries_until_its_time_limit(sweep):
     loop = "for attempt in 1 2 3 4 5 6 7 8; do create a && exit; done; true"
     assert outcomes(sweep(loop, ("outage",))) == {"KeyCreate a": "failed"}
@@ -95,6 +97,7 @@ def test_an_outage_outlasts_any_number_of_retries_until_its_time_limit(sweep):
     assert "it outlasted the outage" in case["warning"]
 
 
+@pytest.mark.full
 def test_a_slow_request_is_reached_although_the_client_has_gone(sweep):
     assert outcomes(sweep("send keys --max-time 2", ("slow",))) == {"KeyList": "failed"}
 

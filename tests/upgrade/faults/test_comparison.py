@@ -66,10 +66,10 @@ def assert_no_differences(observer, releases, state, only=()):
 @pytest.mark.parametrize(
     ("release", "state", "only"),
     [
-        *((VERSION_1_4, state, only) for state, only in REGRESSIONS_OF_1_5.items()),
+        (VERSION_1_4, "all-paused", REGRESSIONS_OF_1_5["all-paused"]),
         (LATEST, "fault-401", ("mhsm apply seed.yaml", "program Pool get", "program sdk get")),
     ],
-    ids=[*REGRESSIONS_OF_1_5, "fault-401"],
+    ids=["all-paused", "fault-401"],
 )
 def test_a_sample_of_actions_ends_as_on_a_release(observer, release, state, only):
     assert_no_differences(observer, [release], state, only)

@@ -21,6 +21,7 @@ from hsm_pool.tools.chaos.background import inject_faults
 from hsm_pool.tools.chaos.checkers.committed import Committed
 from hsm_pool.tools.chaos.gate import Gate
 from hsm_pool.tools.chaos.lost_writes import LostWrites
+from tests.selection import default_cases
 from tests.support.running_pool import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_hedging")]
@@ -95,7 +96,7 @@ def test_the_program_sees_nothing_of_the_checker_and_nothing_remains(target, adm
     assert "mhsm-chaos" not in str(report)
 
 
-@pytest.mark.parametrize("removal", ["objects", "vault", "reset"])
+@pytest.mark.parametrize("removal", default_cases(["objects", "vault", "reset"], "objects"))
 def test_a_program_that_removes_everything_causes_no_finding(target, administrator, program, removal):
     with writing(target) as writes:
         program.create_key("signer", key_type="EC", curve="P-256")
