@@ -13,7 +13,7 @@ from hsm_pool.partition.api.rest import key_documents as documents
 from hsm_pool.partition.api.rest import restrictions
 from hsm_pool.partition.api.rest.call import Response, RestCall, Route
 from hsm_pool.partition.api.rest.compat import contents
-from hsm_pool.partition.core.model import ObjectVersion
+from hsm_pool.partition.core.model import KeyOperation, ObjectVersion
 from hsm_pool.partition.services.keys.crypto import Ciphertext, EncryptedData, Plaintext, Use
 from hsm_pool.partition.services.registry import Services
 from security_domain.encoding import encode
@@ -52,13 +52,15 @@ class CryptoRoutes:
     def _sign(self, request: RestCall) -> Response:
         body = request.fields()
         use = _use(request, body)
-        outcome = self._crypto.sign(request.call, use, [_required(body, "value")])
+        self._require(request, body, KeyOperation.SIGN, "value")
+        outcome = self._crypto.sign(request.call, use, [body.base64url("value")])
         return _result_response(request, use, outcome.version, outcome.results[0])
 
     def _verify(self, request: RestCall) -> Response:
         body = request.fields()
-        item = _required(body, "digest"), _required(body, "value")
+        item = body.base64url("digest"), body.base64url("value")
         use = _use(request, body)
+        self._require(request, body, KeyOperation.VERIFY, "digest", "value")
         outcome = self._crypto.verify(request.call, use, [item])
         if request.call.vault:
             return Response({"value": outcome.results[0]})
@@ -66,8 +68,9 @@ class CryptoRoutes:
 
     def _encrypt(self, request: RestCall) -> Response:
         body = request.fields(restrictions.ENCRYPTION)
-        item = Plaintext(_required(body, "value"), _additional_data(body), body.base64url("iv"))
+        item = Plaintext(body.base64url("value"), _additional_data(body), body.base64url("iv"))
         use = _use(request, body)
+        self._require(request, body, KeyOperation.ENCRYPT, "value")
         outcome = self._crypto.encrypt(request.call, use, [item])
         (encrypted,) = outcome.results
         document = _document(request, use, outcome.version, encode(encrypted.ciphertext))
@@ -92,7 +95,8 @@ class CryptoRoutes:
         body = request.fields(restrictions.ENCRYPTION)
         _reject_additional_data(body)
         use = _use(request, body)
-        outcome = self._crypto.wrap_key(request.call, use, [_required(body, "value")])
+        self._require(request, body, KeyOperation.WRAP_KEY, "value")
+        outcome = self._crypto.wrap_key(request.call, use, [body.base64url("value")])
         return _result_response(request, use, outcome.version, outcome.results[0])
 
     def _unwrap_key(self, request: RestCall) -> Response:
@@ -124,13 +128,12 @@ class CryptoRoutes:
         data = self._crypto.random_bytes(request.call, request.fields().number("count"))
         return Response({"value": encode(data)})
 
-
-def _required(body: JsonFields, name: str) -> bytes:
-    """Return a field that may be empty but not absent, because the operation could succeed on no data."""
-    data = body.base64url(name)
-    if not data and name not in body:
-        raise body.field_error("must be set", name)
-    return data
+    def _require(self, request: RestCall, body: JsonFields, operation: KeyOperation, *names: str) -> None:
+        """Reject an absent field, which the operation would take for empty data. A denial comes first."""
+        for name in names:
+            if name not in body:
+                self._crypto.authorize(request.call, _use(request, body), operation)
+                raise body.field_error("must be set", name)
 
 
 def _additional_data(body: JsonFields) -> bytes:

@@ -153,6 +153,11 @@ class Crypto:
     def unwrap_key(self, call: Call, use: Use, wrapped_keys: Batch[bytes]) -> BatchResult[bytes]:
         return self._run(call, use, KeyOperation.UNWRAP_KEY, wrapped_keys, operations.unwrap_key)
 
+    def authorize(self, call: Call, use: Use, operation: KeyOperation) -> None:
+        """Raise PermissionDenied if the operation would, without using the key."""
+        access = call.access_to_object(use.key, operation)
+        self._partition.serving().replica.read(lambda view: roles.check(view, access), call.deadline)
+
     def random_bytes(self, call: Call, count: int) -> bytes:
         replica = self._partition.serving().replica
         if not 1 <= count <= limits.RANDOM_BYTES_MAX:
