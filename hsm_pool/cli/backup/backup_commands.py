@@ -11,7 +11,8 @@ from typing import Any
 
 import click
 
-from hsm_pool.cli.backup import lost_access, recovery_check
+from hsm_pool.cli.backup import recovery_check
+from hsm_pool.cli.common import lost_access
 from hsm_pool.cli.common.exit_codes import INTERRUPTED, Failure, fail
 from hsm_pool.cli.common.files import reject_stdout
 from hsm_pool.cli.common.lazy import LazyGroup

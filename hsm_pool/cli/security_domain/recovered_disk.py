@@ -119,7 +119,7 @@ class _Watch:
 
 
 def report(pool: Pool, disk: DiskRecovery, document: dict[str, Any], common: CommonOptions) -> None:
-    from hsm_pool.cli.backup import lost_access  # slow to import
+    from hsm_pool.cli.common import lost_access  # slow to import
 
     for _ in attempts(_SERVING_SECONDS):  # the partitions verify the new chain first
         if not any(_is_loading(pool, index) for index in range(PARTITIONS)):
