@@ -38,7 +38,8 @@ def inspect(pool: Pool, connection: Connection, files: Files | None = None) -> R
     rows = read_status_rows(pool, connection)
     health = redundancy.check(pool, connection, rows)
     in_progress, restore = _read_activity(pool, connection, rows)
-    annotate_activation(rows, in_progress)
+    files = files or read_files(connection)
+    annotate_activation(rows, in_progress, recovers_disk=files.recovers_disk)
     controller = connection.fabric_controller.get("process_id")
     observed = Observations(
         rows,
@@ -57,7 +58,7 @@ def inspect(pool: Pool, connection: Connection, files: Files | None = None) -> R
         maintained_nodes=partition_states.in_maintenance(Path(connection.data_directory, "fabric")),
         attended=connection.attended,
         regions=_read_regions(connection),
-        files=files or read_files(connection),
+        files=files,
         holds=held_faults.read(Path(connection.data_directory)),
     )
     findings = diagnosis.diagnose(observed)
@@ -119,8 +120,13 @@ def controller_silent_seconds(connection: Connection) -> int | None:
     return max(0, int(real_clock.time() - written_at))
 
 
-def annotate_activation(rows: list[PartitionStatus], in_progress: dict[int, Ceremony]) -> None:
-    """During an activation, set the ``reason`` of each inactive partition to the number of missing shares."""
+def annotate_activation(
+    rows: list[PartitionStatus], in_progress: dict[int, Ceremony], *, recovers_disk: bool = False
+) -> None:
+    """Set the ``reason`` of each inactive partition to the shares that it waits for."""
+    for row in rows:
+        if row.state == "PROVISIONED" and recovers_disk:
+            row.reason = "waits for the lost pool's officers to recover its disk"
     for ceremony in in_progress.values():
         if ceremonies.purpose(ceremony) == "activation":
             missing = ceremony.required - ceremony.accepted

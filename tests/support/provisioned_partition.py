@@ -20,7 +20,7 @@ def with_status(status: Status) -> Any:
     """Return the parts of a partition that a ceremony uses before its last step."""
     return _Partition(
         status=status,
-        settings=SimpleNamespace(pool_id="p" * 32, index=0),
+        settings=SimpleNamespace(pool_id="p" * 32, index=0, data_directory="/nonexistent"),
         state_directory=SimpleNamespace(incarnation=1),
         attester=SimpleNamespace(attest=lambda *_: evidence_pb2.Evidence()),
         activation=SimpleNamespace(activated_by=lambda _: None),

@@ -45,6 +45,8 @@ def next_command(ceremony: security_domain_pb2.Ceremony) -> str:
         return f"mhsm security-domain cancel --partition {ceremony.partition_index}"
     if not ceremony.required:
         return "mhsm security-domain restore-blob --help\nmhsm security-domain upload --help"
+    if ceremony.HasField("disk") and ceremony.accepted == ceremony.required:
+        return "wait for the recovery\nmhsm status --watch"
     if ceremony.new_file and not ceremony.accepted and purpose(ceremony) != "activation":
         return fetch_file(ceremony.partition_index)
     return submit_share()

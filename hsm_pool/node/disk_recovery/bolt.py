@@ -25,6 +25,10 @@ _META_OFFSETS: Final = (0, 4096, 16_384, 65_536)
 """The first two pages, for each page size that Linux uses."""
 
 
+class UnknownFormat(ValueError):
+    """The file is of another kind, or has lost its first pages."""
+
+
 class Database:
     """The last committed transaction of a file. Damage raises ValueError or struct.error."""
 
@@ -33,7 +37,7 @@ class Database:
         self._size = os.fstat(self._descriptor).st_size
         metas = list(filter(None, map(self._meta, _META_OFFSETS)))
         if not metas:
-            raise ValueError("it does not begin like an etcd database or snapshot")
+            raise UnknownFormat
         _, self._page_size, root = max(metas)
         self._buckets = dict(self._tree(root))
 

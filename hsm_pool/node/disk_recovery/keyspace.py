@@ -20,6 +20,7 @@ from mhsm.etcd.v3.wal_pb2 import InternalRaftRequest
 
 _REVISION_BYTES: Final = 17
 """The size of a key in the database. That of a deletion has one more byte."""
+_LOG_ALONE: Final = "; try a copy of the disk without that file, because a young pool's log is complete"
 
 
 class Unusable(Exception):
@@ -70,7 +71,7 @@ def read_member(store: Path) -> Keyspace:
     with _reading(database):
         keyspace = Keyspace()  # a young member's log is complete
         if database.exists():
-            keyspace = read_database(database)
+            keyspace = read_database(database, _LOG_ALONE)
         # The member may have stopped after it received the leader's database, and before it renamed it.
         received = max(snapshots.glob("[0-9a-f]*.snap.db"), default=None)
         if received and int(received.name.partition(".")[0], 16) > keyspace.applied_index:
@@ -85,9 +86,9 @@ def read_member(store: Path) -> Keyspace:
     return keyspace
 
 
-def read_database(path: Path) -> Keyspace:
+def read_database(path: Path, remedy: str = "") -> Keyspace:
     keyspace = Keyspace()
-    with _reading(path), os.fdopen(open_regular_file(path.resolve(), os.O_RDONLY), "rb") as file:
+    with _reading(path, remedy), os.fdopen(open_regular_file(path.resolve(), os.O_RDONLY), "rb") as file:
         if _is_in_use(file.fileno()):
             raise Unusable(f"etcd is using {path}: stop its pool first, with mhsm down")
         database = bolt.Database(file)
@@ -119,6 +120,8 @@ def _reading(path: Path, remedy: str = "") -> Iterator[None]:
         yield
     except OSError as error:
         raise Unusable(f"cannot read {error.filename or path}: {error.strerror}{remedy}") from None
+    except bolt.UnknownFormat:
+        raise Unusable(f"{path} does not begin like an etcd database or snapshot{remedy}") from None
     except ValueError as error:
         raise Unusable(f"{path} is damaged: {error}{remedy}") from None
     except (DecodeError, struct.error):

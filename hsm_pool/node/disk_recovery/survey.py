@@ -63,7 +63,7 @@ def read_newest(
         on_read(disk)
     if newest is None:
         worst = min(disks, key=lambda disk: isinstance(disk.problem, _NoData))
-        raise Unusable(f"no disk can be recovered: {worst.problem}")
+        raise Unusable(str(worst.problem))
     chosen, copy = newest
     for disk in disks:
         _require_included(disk, chosen)
@@ -99,6 +99,8 @@ def _read(store: Path, pool_id: str) -> tuple[Disk, DiskCopy]:
         if match := _KEY.fullmatch(key):
             pools[match[1].decode()][match[2].decode()] = value
     active = sorted(name for name, values in pools.items() if disk_copy.was_activated(values))
+    if not active and content.unreadable_bytes:
+        raise Unusable(f"{store} is damaged: its log is unreadable from before the pool's activation")
     if not active:
         raise _NoData(f"{store} has no activated pool")
     if pool_id and pool_id not in active:
@@ -122,7 +124,10 @@ def _require_included(disk: Disk, chosen: Disk) -> None:
     if isinstance(disk.problem, _NoData):
         return
     if disk.problem:
-        raise Unusable(f"{disk.problem}. That disk may be newer than {chosen.path}; to omit it, {_CHOOSE}")
+        raise Unusable(
+            f"{disk.problem}. That disk may be newer than {chosen.path}; to omit it, "
+            "name each other disk with --recover-from"
+        )
     both = f"{disk.path} and {chosen.path}"
     if disk.pool_id != chosen.pool_id:
         raise Unusable(f"{both} belong to different pools: {_CHOOSE}")

@@ -184,7 +184,7 @@ def _if_gone(observed: Observations, silent: list[PartitionStatus]) -> tuple[Ste
             'the copy of its identity first ("Restore a lost machine")'
         )
         return (Step(words("mhsm help machines"), text, manual=Manual.FILES),)
-    condition = "if two intact machines will not return at their addresses, "
+    condition = "if fewer than two intact machines will run at their addresses, "
     return repairs.disk_recovery(observed, (row.index for row in remaining or silent), condition)
 
 

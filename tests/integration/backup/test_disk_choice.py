@@ -114,8 +114,24 @@ def test_the_operator_chooses_if_a_disk_may_have_other_changes(history, api_pool
     }
     for number, (cause, requests) in enumerate(others.items()):
         for paths in itertools.permutations([good, write_log(tmp_path / str(number), requests)]):
-            with pytest.raises(Unusable, match=f"{cause}.*choose one disk"):
+            with pytest.raises(Unusable, match=f"{cause}.* with --recover-from"):
                 read_newest(paths)
+
+
+def test_damage_that_hides_the_whole_pool_is_not_taken_for_an_empty_disk(history, tmp_path):
+    good = write_log(tmp_path / "good", history[:2])
+    damaged = write_log(tmp_path / "damaged", [wal_pb2.InternalRaftRequest(), *history])
+    segment = member_logs.segment_of(damaged)
+    content = segment.read_bytes()
+    segment.write_bytes(content[:512] + bytes(512) + content[1024:])
+    with pytest.raises(Unusable, match=r"is damaged.*may be newer"):
+        read_newest([good, damaged])
+
+    segment.write_bytes(content)
+    (damaged / "member/snap").mkdir(exist_ok=True)
+    (damaged / "member/snap/db").write_bytes(bytes(20_000))
+    with pytest.raises(Unusable, match="without that file"):
+        read_newest([damaged])
 
 
 def test_one_of_several_pools_must_be_named(history, api_pool, tmp_path):

@@ -174,6 +174,8 @@ def test_status_distinguishes_an_activation_in_progress_from_no_download() -> No
         PartitionStatus(0, state=state, reason="as it was")
         for state in ("PROVISIONED", "PROVISIONED", "HEALING")
     ]
+    annotate_activation(shown, {}, recovers_disk=True)
+    assert "recover its disk" in shown[0].reason
     annotate_activation(shown, {0: begun})
     waits = "the security domain is downloaded; waits for 1 more share"
     assert [row.reason for row in shown] == [waits, waits, "as it was"]

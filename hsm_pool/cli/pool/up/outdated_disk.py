@@ -46,6 +46,7 @@ def ask_peers(directory: Path, index: int) -> None:
     assert member is not None
     identity = member.peer_identity
     tls = probes.tls_context(identity.ca_file, identity.certificate_file, identity.key_file)
+    tls.set_alpn_protocols([])  # the probe would wait for an HTTP/2 frame, but this port never sends first
     silent = probes.find_faults(list(machines), _PROBE_SECONDS, tls)
     if not silent:
         fail(

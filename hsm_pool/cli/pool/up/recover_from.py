@@ -108,8 +108,8 @@ def _read(source: Source) -> Chosen:
         echo(f"    {words_of_digest(digest)}", err=True)
         if disk.unreadable_bytes:
             warn(
-                f"its log ends with {disk.unreadable_bytes} unreadable bytes: an interrupted write, which "
-                "was not acknowledged, or damage, which can hide later changes"
+                f"its log ends with {disk.unreadable_bytes} unreadable bytes: either damage hides later "
+                "changes, or a write was interrupted before it was acknowledged"
             )
 
     echo("reading the last change of each disk", err=True)
