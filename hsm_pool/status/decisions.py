@@ -19,10 +19,14 @@ def _mark(observed: Observations, step: Step) -> Step:
     is_down = step.command == ("mhsm", "down")
     warnings = []
     manual = Manual.REVIEW
+    unseen = {row.index for row in observed.rows if row.state == "DRAINED"}  # it rejects the query
+    if not observed.sees_ceremonies:
+        unseen.update(observed.serving)
     if any(node in nodes and not ceremony.superseded for node, ceremony in observed.ceremonies.items()):
-        warnings.append("this cancels the ceremony in progress")
-    elif is_down and not observed.sees_ceremonies and nodes & set(observed.serving):
-        warnings.append("this cancels any ceremony at this partition, so check the operator's status first")
+        effect = "suspends" if "drain" in step.command else "cancels"
+        warnings.append(f"this {effect} the ceremony in progress")
+    elif is_down and nodes & unseen:
+        warnings.append("this cancels any ceremony, even one that this status cannot show")
     others_serve = bool(set(observed.serving) - nodes)
     if observed.restore and not others_serve:
         warnings.append("this interrupts the restore in progress")

@@ -62,6 +62,11 @@ def test_the_restart_of_one_machine_depends_on_the_others(others, sees_ceremonie
     assert [step.manual for step in finding.steps] == [manual, None]
 
 
+def test_a_drained_partition_may_have_a_ceremony():
+    assert "mhsm down" in automatic(observe(files=REISSUED))
+    assert automatic(observe("drained", files=REISSUED)) == {"mhsm-fabric resume 0", "mhsm up"}
+
+
 def test_only_the_controllers_machine_knows_whether_to_resume():
     assert automatic(observe("serving", "drained", machines=3)) == {"mhsm status"}
     assert automatic(observe(HERE, "drained", machines=3)) == {"mhsm-fabric resume 1"}

@@ -58,6 +58,7 @@ if TYPE_CHECKING:
     from mhsm.enclave.v1.enclave_pb2 import PartitionState
 
 _SECRET_FILE_BYTES_MAX: Final = 4096
+_EXPORTED_FILES: Final = ("mhsm-ca.crt", "mhsm-ca-bundle.crt", "mhsm-truststore.p12", "mhsm-grpc.json")
 _PUBLIC_MODE: Final = 0o644
 _LOG_POLL_SECONDS: Final = 0.25
 _LOG_FLUSH_SECONDS: Final = 2.0
@@ -464,6 +465,9 @@ def _check_export_directory(target: Path) -> None:
             f"--export-ca: user {os.geteuid()} cannot write to {target}",
             "make the directory writable for that user, or choose another",
         )
+    for name in _EXPORTED_FILES:
+        if (target / name).is_dir():  # such as Docker creates for the bind mount of a missing file
+            fail(f"--export-ca: {target / name} is a directory", "remove it, or export elsewhere")
 
 
 def _export_ca_certificates(directory: Path, target: Path) -> None:
@@ -481,9 +485,7 @@ def _export_ca_certificates(directory: Path, target: Path) -> None:
     own = [Path(connection.client_ca_file)]
     if connection.gateway:
         own += authority_files(connection.gateway.ca_file)
-    alone, bundle, trust_store = (
-        target / f"mhsm-{name}" for name in ("ca.crt", "ca-bundle.crt", "truststore.p12")
-    )
+    alone, bundle, trust_store, channel_file = (target / name for name in _EXPORTED_FILES)
     effects.record_change()
     target.mkdir(parents=True, exist_ok=True)
     write_atomically(alone, b"".join(map(Path.read_bytes, own)))
@@ -491,7 +493,6 @@ def _export_ca_certificates(directory: Path, target: Path) -> None:
     write_atomically(trust_store, java_trust_store(bundle.read_bytes()))
     for file in (alone, bundle, trust_store):
         file.chmod(_PUBLIC_MODE)  # the programs run as other users
-    channel_file = target / "mhsm-grpc.json"
     if settings := (connection.grpc or {}).get("single_port"):
         write_atomically(channel_file, json.dumps(settings, indent=2).encode() + b"\n")
         channel_file.chmod(_PUBLIC_MODE)

@@ -134,6 +134,13 @@ def test_every_command_has_a_case_or_a_reason():
     assert not missing, f"add {sorted(missing)} to {cases.__file__}"
 
 
+def test_a_directory_in_the_place_of_an_exported_file_creates_no_pool(tmp_path):
+    (tmp_path / "ca/mhsm-truststore.p12").mkdir(parents=True)
+    ended = run(shlex.split(f"mhsm up --data-dir {tmp_path}/pool --export-ca {tmp_path}/ca"))
+    assert "mhsm-truststore.p12 is a directory" in ended.stderr
+    assert not (tmp_path / "pool").exists()
+
+
 # -- running pools ---------------------------------------------------------------------------
 
 
