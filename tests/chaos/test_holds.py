@@ -133,6 +133,12 @@ def test_an_isolated_partition_learns_nothing_from_etcd_or_its_peers(testing_poo
     assert testing_pool.status(2).applied_sequence > before
 
 
+def test_the_list_of_faults_names_a_held_one(testing_pool, chaos):
+    with chaos.hold("drain-partition", partition=1):
+        listed = mhsm("fault", "list", "--data-dir", str(testing_pool.directory))
+    assert "holding drain-partition" in listed.stderr
+
+
 def test_a_block_fails_if_its_fault_ends_early(testing_pool, chaos):
     with pytest.raises(AssertionError, match="ended before"), chaos.hold("pause-agent", 1):
         testing_pool.send_signal(1, "node_agent", signal.SIGCONT)

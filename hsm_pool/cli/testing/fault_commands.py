@@ -10,7 +10,7 @@ from hsm_pool.cli.common.lazy import Deferred, LazyGroup
 from hsm_pool.cli.common.options import CommonOptions, as_administrator, request_id_option
 from hsm_pool.cli.common.output import format_count
 from hsm_pool.cli.common.terminal import echo
-from hsm_pool.common import durations
+from hsm_pool.common import durations, held_faults
 from hsm_pool.errors import MHSMError, VaultNotFound
 
 if TYPE_CHECKING:
@@ -141,6 +141,8 @@ def add(
 @as_administrator
 def list_(common: CommonOptions) -> None:
     """List the faults, and how many requests each has affected."""
+    for hold in held_faults.read(common.data_dir):
+        echo(f"holding {hold}, until mhsm fault release", err=True)
     with common.connect() as pool:
         faults = pool.list_faults()
     if not faults:

@@ -66,11 +66,22 @@ def upload(lost, make_api_pool, tmp_path, monkeypatch):
     pool.down()
 
 
-def test_the_documented_loop_stops_at_the_quorum_and_a_late_share_is_explained(monkeypatch):
+def run_documented_loop(monkeypatch):
     page = (ROOT / "docs/guides/operating/ceremonies.md").read_text()
     loop = re.search(r"### Shares in a script.*?```sh\n(.*?)```", page, re.DOTALL)[1]
     monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
-    subprocess.run(["sh", "-ec", loop.replace("--yes", "--yes --policy policy")], check=True, timeout=120)
+    return subprocess.call(["sh", "-ec", loop.replace("--yes", "--yes --policy policy")], timeout=120)
+
+
+def test_the_documented_loop_fails_without_a_quorum(monkeypatch):
+    for number in range(1, 5):
+        Path(f"officers/{number}.key").unlink()
+    assert run_documented_loop(monkeypatch) == 1
+    assert failure_of(SHARE.format(0)).reason == "SHARE_REFUSED"
+
+
+def test_the_documented_loop_stops_at_the_quorum_and_a_late_share_is_explained(monkeypatch):
+    assert run_documented_loop(monkeypatch) == 0
     late = failure_of(SHARE.format(3))
     # The quorum can also complete while an officer types a passphrase.
     monkeypatch.setattr(submit_share_command, "require_in_progress", lambda *_: None)
