@@ -12,6 +12,7 @@ from hsm_pool.partition.api.rest.server import rest_server
 from hsm_pool.partition.ceremony.ceremonies import Ceremonies
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.peer_client import PeerCosigning, PeerHealing
+from hsm_pool.partition.runtime.receipt_streams import ReceiptWatches
 from hsm_pool.partition.services.registry import Services
 from hsm_pool.partition.store.clock import system_time_ms
 from hsm_pool.partition.store.etcd_client import EtcdClient
@@ -38,6 +39,7 @@ class PartitionServer:
         healing = PeerHealing(settings)
         self.partition = Partition(settings, healing, self._cosign, store, wall_time_ms)
         healing.on_refused = self.partition.on_refused_by_peer
+        self._receipts = ReceiptWatches(settings, lambda: self.partition.status.runtime)
         self._ceremonies = Ceremonies(self.partition)
         self.services = Services(self.partition, self._ceremonies)
         payment = None
@@ -72,6 +74,7 @@ class PartitionServer:
         if self._payment:
             self._payment.start()
         self.partition.start()
+        self._receipts.start()
 
     def close(self) -> None:
         """Stop the listeners, then the partition."""
@@ -79,7 +82,9 @@ class PartitionServer:
             self._payment.close()
         if self._rest:
             self._rest.close()
+        self.partition.receipt_feed.close()
         self._grpc.close()
+        self._receipts.close()
         self.services.compatibility.close()
         self._ceremonies.close()
         self.partition.close()

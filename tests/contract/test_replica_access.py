@@ -11,7 +11,7 @@ import pytest
 import hsm_pool
 
 PACKAGE = Path(hsm_pool.__file__).parent
-NEEDS_LOCK = r"observe_(?!exit)\w+|renewal_\w+|expire|surrender|sleep|load|release_confirmed"
+NEEDS_LOCK = r"observe_(?!exit|disconnect)\w+|renewal_\w+|expire|surrender|sleep|load|release_confirmed"
 """The methods by which the parts of a replica record an event."""
 INTERNAL = re.compile(rf"replica\.((\w+\.)?_\w+|renewals|turns|\w+\.({NEEDS_LOCK}))$")
 

@@ -395,13 +395,13 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "a transaction confirms its predecessor before that is saved to disk",
+        "a receipt confirms a transaction that is not saved to disk",
         "G6",
         "hsm_pool/partition/store/confirmations.py",
-        "        renewal = self.next_renewal()\n",
-        "        renewal = self._replica.renewals.build(self._counter + 1)\n",
+        "            self._save_head()\n",
+        "            self._send_receipt(self._replica.receipts.build(self._replica.snapshot))\n",
         (
-            "tests/unit/partition/store/test_group_commit.py::test_transaction_confirms_its_predecessor_only_after_saving_it",
+            "tests/unit/partition/store/test_group_commit.py::test_a_transaction_is_confirmed_only_after_it_is_saved",
         ),
     ),
     Mutant(

@@ -18,6 +18,49 @@ MUTANTS: tuple[Mutant, ...] = (
         _SCHEDULES,
     ),
     Mutant(
+        "a receipt is sent before its write is applied",
+        "G2",
+        "hsm_pool/partition/store/follower.py",
+        "            if revision is not None and self._replica.apply(revision):\n",
+        """\
+            for change in revision.changes if revision else ():
+                snapshot = self._replica.snapshot
+                if change.key == chain.HEAD_KEY and not snapshot.state.pool().next_epoch:
+                    head = chain.read_head(snapshot.keys, change.value)
+                    self._state.write_head(snapshot.keys, head.sequence, head.digest)
+                    early = type(snapshot)(head, snapshot.state, snapshot.keys, snapshot.table)
+                    self._confirmations._send_receipt(self._replica.receipts.build(early))
+            if revision is not None and self._replica.apply(revision):
+""",
+        _SCHEDULES,
+    ),
+    Mutant(
+        "a receipt from another history is accepted",
+        "G2",
+        "hsm_pool/partition/core/cluster/freshness.py",
+        "pending.position == receipt.position",
+        "pending.sequence == receipt.position.sequence",
+        _SCHEDULES,
+    ),
+    Mutant(
+        "a replaced process's receipt counts for its successor",
+        "G2",
+        "hsm_pool/partition/core/cluster/freshness.py",
+        "(hold.index, hold.incarnation) != sender",
+        "hold.index != index",
+        _SCHEDULES,
+    ),
+    Mutant(
+        "a receipt extends a lease",
+        "G2",
+        "hsm_pool/partition/store/peers.py",
+        "        self._tracker.observe_receipt(index, receipt)\n",
+        "        self._tracker.observe_receipt(index, receipt)\n"
+        "        if self._lease.remaining():\n"
+        "            self._lease._fresh_until = boot_time() + limits.LEASE_SECONDS\n",
+        _SCHEDULES,
+    ),
+    Mutant(
         "the lease is not rechecked before a response is sent",
         "G2",
         "hsm_pool/partition/store/replica.py",

@@ -44,12 +44,13 @@ from hsm_pool.partition.services.pipeline.call import Call, ObjectReference
 from hsm_pool.partition.services.pipeline.mutations import Request
 from hsm_pool.partition.services.pipeline.operations import Kind
 from hsm_pool.partition.store.committer import Mutation
-from hsm_pool.partition.store.confirmations import Confirmations
+from hsm_pool.partition.store.confirmations import Confirmations, as_puts
 from hsm_pool.partition.store.follower import Follower
 from hsm_pool.partition.store.peers import Stopped
 from hsm_pool.partition.store.replica import Replica
 from hsm_pool.partition.store.sealing import PoolKeys, seal_material
 from hsm_pool.partition.store.state_file import StateDirectory
+from mhsm.record.v1 import record_pb2
 from tests.simulation import stand_ins
 from tests.simulation.scheduler import Machine
 from tests.simulation.store import Link
@@ -71,9 +72,8 @@ METHODS = {
 RULES = {verb: authorize(CALLER, method) for verb, method in METHODS.items()}
 PAYLOAD = KeyPayload(KeyType.EC, Curve.P256, 256, b"public", (KeyOperation.SIGN, KeyOperation.VERIFY))
 DIGEST = bytes(32)
-_WAITS = {"wait_seconds": "waits for a turn", "confirmation_wait_seconds": "delayed confirmations"}
-_CARRYING_SHARE = 0.25
-"""The share of processes whose transactions always carry a renewal. Three writers at once are too rare."""
+_OLDER_SHARE = 0.1
+"""The share of processes that act like release 1.6: they send no receipts, but renewals in transactions."""
 
 
 PRIVATE_KEY = loaded_keys.load(KeyType.EC, generate(KeyType.EC, Curve.P256, 256).material)
@@ -156,31 +156,45 @@ class Partition:
         state = StateDirectory(self._directory)
         replica = new_replica(self._keys, self.index, state.incarnation, mutation_log=self.records)
         self._count_turns(replica)
-        if self.pool.scheduler.draw.random() < _CARRYING_SHARE:
-            replica.turns._turns.carries_confirmation = lambda _: True
+        is_older = self.pool.scheduler.draw.random() < _OLDER_SHARE
         serving: _Serving = object.__new__(_Serving)
         serving.pool = self.pool
         serving.replica = replica
-        confirmations = Confirmations(replica, state, self.pool.fail)
+        confirmations = Confirmations(
+            replica,
+            state,
+            self.pool.fail,
+            (lambda _: None) if is_older else partial(self._send_receipt, state),
+        )
         follower = Follower(cast("Any", self.link), replica, state, confirmations, self._tampered)
-        serving.committer = new_committer(self.link, replica, partial(self._confirmation, confirmations))
+        carrying = SimpleNamespace(transact=partial(self._transact_with_renewal, self.link, confirmations))
+        serving.committer = new_committer(carrying if is_older else self.link, replica)
         self.incarnation = state.incarnation
         self.replica, self._serving = replica, serving
         follower.start()
 
-    def _confirmation(self, confirmations: Confirmations) -> dict[str, bytes]:
-        puts = confirmations.for_transaction()
-        if puts:
+    def _send_receipt(self, state: StateDirectory, receipt: bytes) -> None:
+        sequence = record_pb2.Receipt.FromString(receipt[:-32]).sequence
+        if min(state.unverified_sequence(), self.records.sequence) < sequence:
+            self.pool.fail(f"partition {self.index} confirmed {sequence} before it had applied and saved it")
+        self.pool.receipts.send(self, receipt)
+
+    def _transact_with_renewal(
+        self, link: Link, confirmations: Confirmations, key: str, head: bytes, puts: Any, *deletes: Any
+    ) -> Any:
+        renewal = confirmations.next_renewal()
+        if renewal and not renewal.surrendered:
             self.pool.counts["carried renewals"] += 1
-        return puts
+            puts = puts | as_puts(renewal)
+        return link.transact(key, head, puts, *deletes)
 
     def _count_turns(self, replica: Replica) -> None:
         """Count the waits of the round robin, to show that the schedules reach them."""
         wait = replica.turns._wait
 
         def counted(delay: Callable[[float], float], seconds_max: float) -> None:
-            if delay.__name__ in _WAITS and delay(boot_time()):
-                self.pool.counts[_WAITS[delay.__name__]] += 1
+            if delay.__name__ == "wait_seconds" and delay(boot_time()):
+                self.pool.counts["waits for a turn"] += 1
             wait(delay, seconds_max)
 
         replica.turns._wait = counted

@@ -33,6 +33,7 @@ from tests.simulation import stand_ins
 from tests.simulation.cryptography_setup import POOL_ID
 from tests.simulation.disk import Disks
 from tests.simulation.partition import CALLER, Partition
+from tests.simulation.receipts import ReceiptNetwork
 from tests.simulation.scheduler import Machine, Scheduler
 from tests.simulation.store import NetworkFaults, Store
 
@@ -109,6 +110,7 @@ class Pool:
         self.attempts: list[Attempted] = []
         self.network_faults = draw.choice(self.networks)
         self.store = Store(self.scheduler, FIRST_VALUES)
+        self.receipts = ReceiptNetwork(self.scheduler, lambda: self.partitions, self.counts)
         self._say = say
         self._outside = Machine("outside")
         self._load_seconds = draw.choice([0.5, 1.5, 5.0])

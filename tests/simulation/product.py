@@ -49,6 +49,7 @@ PREEMPTED = frozenset(SLOW_MODULES).union(
         "store.idleness",
         "store.lease",
         "store.peers",
+        "store.receipts",
         "store.renewals",
         "store.turn_taking",
         "store.replica",

@@ -27,7 +27,8 @@ def test_no_schedule_breaks_a_guarantee(request: pytest.FixtureRequest, seed: in
     assert signed and int(signed[1]) > 100, "the partitions hardly served: nothing was proved"
     assert "bursts at a sleeping pool" in done.stdout, "the pool never slept"
     assert "waits for a turn" in done.stdout, "the committers never took turns"
-    assert "delayed confirmations" in done.stdout
+    for event in ("receipts delivered", "receipts lost", "misleading receipts"):
+        assert event in done.stdout
     assert "carried renewals" in done.stdout
     vault_events = ("rotations", "starts from a peer", "starts from a seal", "merge ok", "cancel ok")
     missing = [event for event in vault_events if event not in done.stdout]

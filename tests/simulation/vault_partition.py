@@ -10,6 +10,7 @@ import errno
 import functools
 import os
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, cast
@@ -84,6 +85,7 @@ class VaultPartition(Partition):
         partition.audit.history = None
         partition.key_generator, partition._wall_time_ms = _key_generator(os.getpid()), system_time_ms
         partition.quarantine = self._tampered
+        partition.receipt_feed = SimpleNamespace(publish=partial(self._send_receipt, state))
         partition.faults = Omitted()
         partition.on_faulty_write = self.pool.fail
         storage = SimpleNamespace(read_seal=state.read_seal, write_seal=self._write_seal)

@@ -47,11 +47,10 @@ def _fail(reason: str) -> None:
     raise AssertionError(reason)
 
 
-def new_committer(store: Any, replica: Replica, confirmation: Any = dict) -> Committer:
+def new_committer(store: Any, replica: Replica) -> Committer:
     return Committer(
         store,
         replica,
-        confirmation=confirmation,
         update_policy=ignore,
         on_violation=ignore,
         on_faulty_write=_fail,

@@ -12,7 +12,15 @@ from hsm_pool.client.connection import load_connection
 from hsm_pool.client.pool import Pool
 from tests.support.loopback_machines import ALL, LoopbackMachines, copy, creation
 from tests.support.running_pool import until
-from tests.upgrade.released import CURRENT, VERSION_1_4, VERSION_1_5, WITH_VAULTS, Program, Release
+from tests.upgrade.released import (
+    CURRENT,
+    VERSION_1_4,
+    VERSION_1_5,
+    VERSION_1_6,
+    WITH_VAULTS,
+    Program,
+    Release,
+)
 from tests.upgrade.rest_content import Application
 from tests.upgrade.stored_pool import ACTIVATION
 
@@ -113,9 +121,10 @@ def test_a_pool_of_1_4_is_upgraded_one_machine_at_a_time_and_rejects_old_copies(
             assert len(list(client.list_keys())) == 5
 
 
-def test_nodes_of_1_5_and_upgraded_nodes_accept_each_others_disks(program_of, tmp_path):
-    """Each step of the upgrade is followed by a power cut. At the end, one machine returns to 1.5."""
-    released = program_of(VERSION_1_5)
+@pytest.mark.parametrize("release", [VERSION_1_5, VERSION_1_6], ids=["1.5", "1.6"])
+def test_released_and_upgraded_nodes_accept_each_others_disks(program_of, tmp_path, release):
+    """Each step of the upgrade is followed by a power cut. At the end, one machine is downgraded."""
+    released = program_of(release)
     released.commands(*creation(), home=tmp_path)
     with LoopbackMachines(tmp_path) as machines:
         machines.running.update(ALL)

@@ -137,7 +137,7 @@ DECLARATIONS: Final[tuple[tuple[Traits, str], ...]] = (
     (_LASTING, "BeginPaymentCeremony ApprovePaymentCeremony CancelPaymentCeremony PaymentHostCommand"),
     # Status, health, reflection and the internal planes.
     (_READ, "GetPartitionStatus GetEvidence Check List Watch ServerReflectionInfo"),
-    (_READ, "CheckVersions GetFindings GetStatus GetAdmission"),
+    (_READ, "CheckVersions WatchReceipts GetFindings GetStatus GetAdmission"),
     (_WRITE, "ForgetFindings SetTransition"),
     (_LASTING, "BeginHeal Heal Cosign Drain Resume Relinquish Restart StageFirmware ActivateFirmware"),
     (_LASTING, "NotifyExit"),

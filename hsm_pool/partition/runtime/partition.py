@@ -42,6 +42,7 @@ from hsm_pool.partition.runtime.key_search import KeySearch
 from hsm_pool.partition.runtime.lifecycle import Lifecycle
 from hsm_pool.partition.runtime.peer_disks import PeerDisks
 from hsm_pool.partition.runtime.platform_seal import PlatformSeal
+from hsm_pool.partition.runtime.receipt_streams import ReceiptFeed
 from hsm_pool.partition.runtime.serving import Serving
 from hsm_pool.partition.runtime.status import HeaderApplied, PartitionState, Status
 from hsm_pool.partition.store.clock import system_time_ms
@@ -96,6 +97,7 @@ class Partition:
         self.store = store or EtcdClient(settings.store)
         self.health = HealthChecks(settings, self.store)
         self.key_provider = KeyProvider(self.attester, self.verifier, settings.pool_id)
+        self.receipt_feed = ReceiptFeed()
         self.key_generator = KeyGenerator()
         self.on_violation: Callable[[Operation, Violation], None] = lambda *_: None
         """Receives violations of unenforced Azure Policy assignments. Set it before :meth:`start`."""
@@ -235,6 +237,7 @@ class Partition:
             on_faulty_write=self.on_faulty_write,
             on_header=self._publish_header,
             on_loaded=self._on_loaded,
+            send_receipt=self.receipt_feed.publish,
             hold_epoch=self.key_search.hold_epoch,
             report_firmware=self._report_firmware,
             trail=self.audit,

@@ -67,6 +67,7 @@ class Serving:
         on_faulty_write: Callable[[str], None],
         on_header: Callable[[bytes], None],
         on_loaded: Callable[[PoolRecord], None],
+        send_receipt: Callable[[bytes], None],
         hold_epoch: EpochFetcher,
         report_firmware: ReportFirmware,
         trail: AuditTrail,
@@ -84,14 +85,13 @@ class Serving:
             on_loaded=on_loaded,
             retains_sealed=running().version != INSTALLED,  # it costs memory, so only after a patch
         )
-        confirmations = Confirmations(self.replica, state, on_faulty_write)
+        confirmations = Confirmations(self.replica, state, on_faulty_write, send_receipt)
         self._follower = Follower(
             store, self.replica, state, confirmations, on_tampered, partial(hold_epoch, is_active=True)
         )
         self.committer = Committer(
             store,
             self.replica,
-            confirmation=confirmations.for_transaction,
             update_policy=self.update_policy,
             on_violation=on_violation,
             on_faulty_write=on_faulty_write,

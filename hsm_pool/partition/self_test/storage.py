@@ -199,7 +199,6 @@ def _commit(keys: PoolKeys) -> None:
     committer = Committer(
         cast("EtcdClient", pool),
         pool.replica,
-        confirmation=dict,
         update_policy=ignore,
         on_violation=ignore,
         on_faulty_write=ignore,
@@ -260,7 +259,7 @@ def _catch_thread_failures(test: Callable[[], None]) -> None:
 def _renewal(keys: PoolKeys, directory: Path) -> None:
     pool = MemoryPool(keys)
     with scratch_state(directory, {}) as state:
-        sender = confirmations.Confirmations(pool.replica, state, ignore)
+        sender = confirmations.Confirmations(pool.replica, state, ignore, ignore)
         for epoch in (1, 2):  # the state file has two slots
             pool.write({model.POOL: replace(pool.replica.snapshot.state.pool(), epoch=epoch)})
             head = pool.replica.snapshot.head

@@ -1,11 +1,11 @@
 """Group commit: one thread that batches mutations into etcd transactions (guarantee G1, durability).
 
-Each transaction costs up to four etcd writes: itself, and one lease renewal from each of the three
-partitions to confirm that it was applied. To spread that cost over more mutations, the thread does not start
-the next transaction at once. It waits until the other partitions have applied the previous one, and then
-waits briefly for that transaction's callers to submit new mutations. All mutations that arrive meanwhile form
-the next batch. Each caller is woken only once, when its response can be sent. When other partitions write at
-the same time, the thread also waits for its turn (:mod:`hsm_pool.partition.store.turn_taking`).
+Each transaction costs an etcd write, and a disk sync and a confirmation from each partition. To spread that
+cost over more mutations, the thread does not start the next transaction at once. It waits until the other
+partitions have applied the previous one, and then waits briefly for that transaction's callers to submit new
+mutations. All mutations that arrive meanwhile form the next batch. Each caller is woken only once, when its
+response can be sent. When other partitions write at the same time, the thread also waits for its turn
+(:mod:`hsm_pool.partition.store.turn_taking`).
 
 Each transaction is a compare-and-swap on the newest entry of the pool's hash chain, so only one transaction
 can take each sequence number. If etcd's response does not say whether a transaction committed, the thread
@@ -19,7 +19,7 @@ from __future__ import annotations
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 import structlog
@@ -148,7 +148,6 @@ class Committer:
     This class is thread-safe. Call :meth:`close` to stop the thread.
 
     Args:
-        confirmation: Returns the puts of a lease renewal to send with a transaction; they may be empty.
         update_policy: Runs on the caller's thread before a command that Azure Policy governs is queued.
         on_violation: Receives each violation of an unenforced assignment by a committed write.
         on_faulty_write: Receives the reason why a transaction did not read back as written.
@@ -159,7 +158,6 @@ class Committer:
         store: EtcdClient,
         replica: Replica,
         *,
-        confirmation: Callable[[], Mapping[str, bytes]],
         update_policy: Callable[[Deadline], None],
         on_violation: Callable[[Operation, Violation], None],
         on_faulty_write: Callable[[str], None],
@@ -168,7 +166,6 @@ class Committer:
         self._replica = replica
         self.room: StoreRoom | None = None
         """etcd's space usage when it was last polled; None before the first poll."""
-        self._confirmation = confirmation
         self._update_policy = update_policy
         self._on_violation = on_violation
         self._on_faulty_write = on_faulty_write
@@ -479,9 +476,8 @@ class Committer:
             Rejected: etcd rejected the transaction.
             Stopped: The partition shut down before the outcome was known.
         """
-        puts = {**transaction.puts, **self._confirmation()}
         try:
-            result = self._store.transact(chain.HEAD_KEY, head.value, puts, transaction.deletes)
+            result = self._store.transact(chain.HEAD_KEY, head.value, transaction.puts, transaction.deletes)
             ambiguous = False
             if isinstance(result, Conflict):
                 _log.debug("commit conflict", sequence=transaction.sequence)

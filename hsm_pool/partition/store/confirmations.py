@@ -1,4 +1,4 @@
-"""Numbers this partition's lease renewals, and saves to disk the transaction that each one confirms."""
+"""Saves to disk the last applied transaction, before a receipt or a lease renewal confirms it."""
 
 from __future__ import annotations
 
@@ -21,20 +21,25 @@ def as_puts(renewal: record_pb2.Renewal) -> dict[str, bytes]:
 
 
 class Confirmations:
-    """Thread-safe: both the renewer and the committer send renewals."""
+    """Thread-safe: both the renewer and the follower confirm. ``send_receipt`` must not block."""
 
     def __init__(
-        self, replica: Replica, state: StateDirectory, on_faulty_write: Callable[[str], None]
+        self,
+        replica: Replica,
+        state: StateDirectory,
+        on_faulty_write: Callable[[str], None],
+        send_receipt: Callable[[bytes], None],
     ) -> None:
         self._replica = replica
         self._state = state
         self._on_faulty_write = on_faulty_write
+        self._send_receipt = send_receipt
         self._lock = threading.Lock()
         self._counter = 0
         """The number of this process's latest renewal. It never decreases."""
         self._disk_writable = True
         """False from a failed save until the next successful one, so that the failure is logged once."""
-        self.saved_sequence = 0
+        self._saved_sequence = 0
         """The transaction that was last synced to the state file, or 0 before this process has saved one."""
 
     def next_renewal(self) -> record_pb2.Renewal | None:
@@ -42,7 +47,7 @@ class Confirmations:
         with self._lock:
             self._counter += 1
             renewal = self._replica.renewals.build(self._counter)
-            if not self._save_head(renewal.applied_sequence, renewal.head_digest):
+            if not self._save_head():  # it is at least as new as the renewal's
                 return None
         try:
             self._replica.renewals.parse(renewal.SerializeToString())
@@ -51,38 +56,32 @@ class Confirmations:
             return None
         return renewal
 
-    def for_transaction(self) -> dict[str, bytes]:
-        """Return the puts of the renewal that this partition's next transaction carries, if there is one.
+    def send_receipt(self) -> None:
+        """Confirm the last applied transaction directly to the peers."""
+        with self._lock:
+            self._save_head()
 
-        That renewal confirms the earlier transactions. It does not extend this partition's lease.
-        """
-        if not self._replica.turns.carries_confirmation():
-            return {}
-        renewal = self.next_renewal()
-        # The transaction may overwrite a newer renewal. If it said "surrendered", older firmware that loads
-        # it would overlook the lease that the newer renewal granted (guarantee G2).
-        if renewal is None or renewal.surrendered:
-            return {}
-        return as_puts(renewal)
+    def _save_head(self) -> bool:
+        """Save the last applied position in the hash chain, and send its receipt; return whether it is saved.
 
-    def _save_head(self, sequence: int, digest: bytes) -> bool:
-        """Save the last applied position in the hash chain to disk; return whether that succeeded.
-
-        This must happen before a lease renewal reports the position, so that a later start can detect a
+        This must happen before anything reports the position, so that a later start can detect a
         rollback of the store (guarantee G6, tamper detection).
 
         If the disk is full or failing, the partition loses its lease. The process keeps running, because it
         may hold the last copy of the pool's keys.
         """
-        if sequence == self.saved_sequence:
+        snapshot = self._replica.snapshot
+        head = snapshot.head
+        if head.sequence == self._saved_sequence:
             return True
         try:
-            self._state.write_head(self._replica.snapshot.keys, sequence, digest)
+            self._state.write_head(snapshot.keys, head.sequence, head.digest)
         except OSError as error:
             if self._disk_writable:
                 _log.error("lease not renewed: the local disk cannot be written", reason=error.strerror)
             self._disk_writable = False
             return False
-        self.saved_sequence = sequence
+        self._saved_sequence = head.sequence
         self._disk_writable = True
+        self._send_receipt(self._replica.receipts.build(snapshot))
         return True

@@ -216,8 +216,8 @@ class Follower:
         if self._stopping.is_set():
             return
         for revision in self._store.watch(self._replica.revision + 1, stop):
-            if revision is not None:
-                self._replica.apply(revision)
+            if revision is not None and self._replica.apply(revision):
+                self._confirmations.send_receipt()
             if self._stopping.is_set():
                 return
 
@@ -227,9 +227,6 @@ class Follower:
         surrendered = False
         silent_until = 0.0
         while not self._stopping.is_set():
-            # Only the newest transaction's confirmation may wait, because peers' responses need the others.
-            if replica.snapshot.head.sequence <= self._confirmations.saved_sequence + 1:
-                replica.turns.await_next_transaction()
             self._renew_now.clear()
             # No one waits for a surrendered or sleeping partition. It still renews occasionally, because that
             # is the only way to detect a stuck watch, which would hide that it was resumed.

@@ -7,7 +7,7 @@ from collections.abc import Collection
 from hsm_pool import limits
 from hsm_pool.errors import NotFresh
 from hsm_pool.partition.core.cluster import membership
-from hsm_pool.partition.core.cluster.freshness import FreshnessTracker, PeerRenewal
+from hsm_pool.partition.core.cluster.freshness import FreshnessTracker, PeerRenewal, Position, Receipt
 from hsm_pool.partition.core.model import RecordName
 from hsm_pool.partition.deadline import Deadline, boot_time
 from hsm_pool.partition.store import record_levels
@@ -236,6 +236,7 @@ class Peers:
             observed_at=now,
             lease_until=now + _lease_seconds(renewal) if from_watch else 0.0,
             applied_revision=renewal.applied_revision,
+            receives_receipts=self._index in renewal.receipts_from,
         )
         if self._tracker.observe_renewal(renewal.partition_index, observed):
             self._revisions[renewal.partition_index] = renewal.applied_revision
@@ -252,8 +253,25 @@ class Peers:
             incarnation = 0
         self._tracker.observe_unverified(index, boot_time(), incarnation)
 
-    def observe_transaction(self, sequence: int, names: tuple[RecordName, ...]) -> None:
-        self._tracker.applied(sequence, names, boot_time())
+    def observe_transaction(self, names: tuple[RecordName, ...]) -> None:
+        head = self._applied.snapshot.head
+        self._tracker.applied(
+            head.sequence, names, boot_time(), Position(head.sequence, head.digest, head.epoch)
+        )
+
+    def observe_receipt(self, index: int, receipt: Receipt) -> None:
+        self._tracker.observe_receipt(index, receipt)
+        if self._tracker.advance(boot_time()):
+            self._monitor.notify_ready()
+
+    def forget_receipts(self, index: int) -> None:
+        self._tracker.forget_receipts(index)
+
+    def receipts_from(self) -> frozenset[int]:
+        return self._tracker.receipts_from()
+
+    def all_receive_receipts(self) -> bool:
+        return self._tracker.all_receive_receipts(boot_time())
 
     def observe_load(self, sequence: int) -> None:
         self._tracker.reset(sequence, self._applied.revision, boot_time())

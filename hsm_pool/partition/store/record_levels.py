@@ -31,6 +31,6 @@ EKM_ADMINISTRATOR: Final = 8
 """Below this level, the role EKM Administrator and Azure's names for its data actions grant nothing."""
 REGIONS: Final = 9
 CARRIED_RENEWALS: Final = 10
-"""From this level on, a partition accepts a transaction and a renewal in one etcd revision."""
+"""From this level on, a partition accepts a renewal within a transaction. Releases up to 1.6 send those."""
 FAULT_OCCURRENCES: Final = 11
 """Below this level, a partition ignores an injected fault's ``skip`` and ``name``."""

@@ -6,8 +6,9 @@ also carries its sender's clock, its idleness, and the confirmation of the trans
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from hsm_pool import limits
 from hsm_pool.partition.store import record_levels
@@ -39,10 +40,8 @@ def _check_same_history(renewal: record_pb2.Renewal, head: Head) -> None:
         )
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Renewals:
-    """Has no state of its own."""
-
     monitor: Monitor
     index: int
     incarnation: int
@@ -52,6 +51,23 @@ class Renewals:
     lease: Lease
     peers: Peers
     turns: TurnTaking
+    due: threading.Event
+    _last: record_pb2.Renewal = field(default_factory=record_pb2.Renewal)
+    """The latest renewal that was built."""
+
+    def request_if_awaited(self) -> bool:
+        """Request a renewal, and return True, if missing receipts would otherwise delay a write.
+
+        A peer that does not receive this partition's receipts needs each confirmation in a renewal. A peer
+        whose receipts no longer arrive here learns that from a renewal.
+        """
+        with self.monitor:
+            is_unconfirmed = self._last.applied_sequence < self.applied.snapshot.head.sequence
+            has_lost_receipts = not self.peers.receipts_from().issuperset(self._last.receipts_from)
+            if has_lost_receipts or (is_unconfirmed and not self.peers.all_receive_receipts()):
+                self.due.set()
+                return True
+            return False
 
     def build(self, counter: int) -> record_pb2.Renewal:
         """Build a renewal that reports the last applied transaction, and record its send time."""
@@ -72,8 +88,10 @@ class Renewals:
                 lease_remaining_ms=0 if withdrawn else int(1000 * self.lease.remaining()),
                 record_level=record_levels.CURRENT,
                 lost_transactions=self.turns.losses,
+                receipts_from=sorted(self.peers.receipts_from()),
                 idle=self.idleness.is_unused() and self._all_available(),
             )
+            self._last = renewal
             content = renewal.SerializeToString(deterministic=True)
             renewal.mac = snapshot.keys.mac(renewal.epoch, _LABEL, content)
             if withdrawn:

@@ -25,7 +25,7 @@ from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
 from hsm_pool.errors import LimitExceeded, MHSMError, NotFresh, PartitionDrained
-from hsm_pool.partition.core.model import PoolRecord, Record, RecordName
+from hsm_pool.partition.core.model import POOL, PoolRecord, Record, RecordName
 from hsm_pool.partition.core.state import Overlay, State, View
 from hsm_pool.partition.deadline import Deadline, boot_time
 from hsm_pool.partition.store import chain, loading
@@ -37,6 +37,7 @@ from hsm_pool.partition.store.idleness import Idleness
 from hsm_pool.partition.store.lease import Lease
 from hsm_pool.partition.store.monitor import Monitor
 from hsm_pool.partition.store.peers import Peers, Stopped
+from hsm_pool.partition.store.receipts import Receipts
 from hsm_pool.partition.store.renewals import Renewals
 from hsm_pool.partition.store.sealing import PoolKeys, Tampered
 from hsm_pool.partition.store.snapshot import Snapshot
@@ -104,7 +105,7 @@ class Replica:
         self.clock = PoolClock(self._monitor, index, self._applied, self.idleness, wall_time_ms)
         self.lease = Lease(self._monitor, self.idleness, self.clock, mutation_log)
         self.peers = Peers(self._monitor, index, incarnation, self._applied, self.idleness, self.lease)
-        self.turns = TurnTaking(self._monitor, index, self.lease, self.peers, self.renewal_due)
+        self.turns = TurnTaking(self._monitor, index, self.lease, self.renewal_due)
         self.renewals = Renewals(
             monitor=self._monitor,
             index=index,
@@ -115,7 +116,9 @@ class Replica:
             lease=self.lease,
             peers=self.peers,
             turns=self.turns,
+            due=self.renewal_due,
         )
+        self.receipts = Receipts(self._monitor, index, incarnation, self._applied, self.peers, self.renewals)
 
     @property
     def snapshot(self) -> Snapshot:
@@ -179,7 +182,8 @@ class Replica:
             self._monitor.notify_ready()
         self._on_header(loaded.header)
         self._on_loaded(pool)
-        self._request_confirmation()
+        self.idleness.keep_awake()
+        self.renewal_due.set()
 
     def _observe_membership(self) -> None:
         pool = self.snapshot.state.pool()
@@ -224,22 +228,24 @@ class Replica:
                 "mhsm-fabric replace to let it rejoin the pool"
             )
 
-    def apply(self, revision: Revision) -> None:
-        """Apply all changes of one etcd revision.
+    def apply(self, revision: Revision) -> bool:
+        """Apply all changes of one etcd revision. Return whether the caller must confirm it with a receipt.
 
         Raises:
             Tampered: The revision does not match the hash chain.
         """
         values = {change.key: change.value for change in revision.changes}
         renewals = [values.pop(key) for key in list(values) if key.startswith(chain.FRESH_PREFIX)]
+        changes_pool = False
         with self._monitor:
             if revision.revision <= self.revision:
-                return
+                return False
             if chain.HEAD_KEY in values:
                 applied = self._applied.apply(values)
                 self.turns.observe_transaction(applied.writer, applied.sequence)
                 self._observe_membership()
-                self.peers.observe_transaction(applied.sequence, applied.names)
+                self.peers.observe_transaction(applied.names)
+                changes_pool = POOL in applied.names
             elif values:
                 entry = next(iter(values)).split("/")[0]
                 raise Tampered(
@@ -254,13 +260,16 @@ class Replica:
         header = values.get(chain.HEADER_KEY)
         if header:
             self._on_header(header)
-        if chain.HEAD_KEY in values:
-            self._request_confirmation()
-
-    def _request_confirmation(self) -> None:
-        """Renew the lease now, because the writer's response waits for this partition's confirmation."""
+        is_renewing = self.renewals.request_if_awaited()
+        if chain.HEAD_KEY not in values:
+            return False
         self.idleness.keep_awake()
-        self.renewal_due.set()
+        # Drains and rotations take effect through renewals. And a partition that catches up after a pause
+        # must not sync its disk for each transaction.
+        if changes_pool or not self.lease.remaining():
+            self.renewal_due.set()
+            return False
+        return not is_renewing  # the renewer sends a receipt too
 
     def read(
         self, decide: Callable[[View], T], deadline: Deadline, cache_key: Hashable = None

@@ -11,23 +11,19 @@ from collections.abc import Callable
 from hsm_pool import limits
 from hsm_pool.partition.core.cluster.turns import LOSSES_MIN, PRECEDENCE_SECONDS, TURN_SECONDS, Turns
 from hsm_pool.partition.deadline import boot_time
-from hsm_pool.partition.store import record_levels
 from hsm_pool.partition.store.lease import Lease
 from hsm_pool.partition.store.monitor import Monitor
-from hsm_pool.partition.store.peers import Peers
 from mhsm.record.v1 import record_pb2
 
 _ROUND_SECONDS_MAX = limits.PARTITIONS * TURN_SECONDS
 
 
 class TurnTaking:
-    def __init__(
-        self, monitor: Monitor, index: int, lease: Lease, peers: Peers, renewal_due: threading.Event
-    ) -> None:
+    def __init__(self, monitor: Monitor, index: int, lease: Lease, renewal_due: threading.Event) -> None:
         self._monitor = monitor
         self._lease = lease
         self._renewal_due = renewal_due
-        self._turns = Turns(index, lambda: peers.record_level() >= record_levels.CARRIED_RENEWALS)
+        self._turns = Turns(index)
 
     @property
     def losses(self) -> int:
@@ -48,16 +44,6 @@ class TurnTaking:
         """Wait for the peers that are ahead in the order, and for those that keep losing."""
         self._wait(self._turns.wait_seconds, _ROUND_SECONDS_MAX)
         self._wait(self._turns.precedence_wait_seconds, PRECEDENCE_SECONDS)
-
-    def await_next_transaction(self) -> None:
-        """Under contention, wait for the next transaction if that saves a renewal."""
-        # Each new transaction restarts the delay, so the total wait needs its own limit.
-        self._wait(self._turns.confirmation_wait_seconds, TURN_SECONDS)
-
-    def carries_confirmation(self) -> bool:
-        """Return whether the transaction that this partition is about to send must include a renewal."""
-        with self._monitor:
-            return self._turns.carries_confirmation(boot_time())
 
     def _wait(self, delay: Callable[[float], float], seconds_max: float) -> None:
         """Wait until ``delay``, a function of the time and of the observed events, returns 0."""

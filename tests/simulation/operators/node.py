@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -74,6 +75,11 @@ class Node:
         """Whether it is handling a request. The name of such a task is the method's path."""
         return self.machine is not None and any(task.name[0] == "/" for task in self.machine.tasks)
 
+    @property
+    def replica(self) -> Any:
+        runtime = self.partition and self.partition.status.runtime
+        return runtime.replica if runtime else None
+
     def keyring(self) -> PoolKeys | None:
         runtime = self.partition and self.partition.status.runtime
         return runtime.keyring() if runtime else None
@@ -129,6 +135,7 @@ class Node:
             return
         healing = PeerHealing(self.settings)
         partition = Partition(self.settings, healing, None, _StoreLink(self))
+        partition.receipt_feed.publish = partial(self.pool.receipts.send, self)
         healing.on_refused = partition.on_refused_by_peer
         self.services = Services(partition, Ceremonies(partition))
         self.adapters = {type(each).__name__: each for each in _adapters(partition, self.services)}

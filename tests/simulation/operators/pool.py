@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shutil
-from collections import defaultdict
+from collections import Counter, defaultdict
 from dataclasses import replace
 from pathlib import Path
 
@@ -19,6 +19,7 @@ from hsm_pool.node.provisioning.layout import NewPool, provision
 from tests.simulation import stand_ins
 from tests.simulation.operators.node import Node
 from tests.simulation.operators.recorded_store import RecordedStore
+from tests.simulation.receipts import ReceiptNetwork
 from tests.simulation.scheduler import Scheduler
 
 
@@ -52,6 +53,9 @@ class Pool:
         self.name = layout.directory.name
         self.scheduler = scheduler
         self.store = RecordedStore(scheduler)
+        self.receipts = ReceiptNetwork(
+            scheduler, lambda: [n for n in self.nodes if not n.is_isolated], Counter()
+        )
         self.certificates = {file.stem: file.read_bytes() for file in self.directory.glob("clients/*.crt")}
         self._region_file = self.directory / "policy" / region.FILE
         spare_files.remove(self._region_file)

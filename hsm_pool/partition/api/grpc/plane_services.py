@@ -24,6 +24,7 @@ from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.firmware.running import running
 from hsm_pool.partition.runtime import peer_reads
 from hsm_pool.partition.runtime.partition import Partition
+from hsm_pool.partition.runtime.receipt_streams import Subscriber
 from hsm_pool.partition.runtime.serving import Serving
 from hsm_pool.partition.services.admin.admission_waits import AdmissionWaits
 from hsm_pool.partition.services.admin.pool import PoolStatus
@@ -123,7 +124,7 @@ class PeerService:
 
     A partition calls a peer to obtain the pool's keys, after proving its own identity with attestation; to
     have the peer sign a summary of its audit log; to share the state that the Azure compatibility checks use;
-    and to ask whether the peer can read a version.
+    to ask whether the peer can read a version; and to receive its receipts.
     """
 
     def __init__(self, partition: Partition, compatibility: Compatibility) -> None:
@@ -184,6 +185,23 @@ class PeerService:
         if serving is None:
             raise self._partition.refusal()
         return peer_reads.respond(serving.replica.snapshot, request)
+
+    def WatchReceipts(
+        self,
+        request: peer_pb2.WatchReceiptsRequest,
+        call: GrpcCall,
+        send: Callable[[peer_pb2.WatchReceiptsResponse], None],
+    ) -> None:
+        feed = self._partition.receipt_feed
+        assert call.caller.index is not None
+        subscriber = Subscriber(
+            lambda receipt: send(peer_pb2.WatchReceiptsResponse(receipt=receipt)), call.context.cancel
+        )
+        feed.subscribe(call.caller.index, subscriber)
+        if not call.context.add_callback(partial(feed.end, subscriber)):
+            feed.end(subscriber)
+
+    WatchReceipts.experimental_non_blocking = True  # type: ignore[attr-defined]
 
     def _require_fresh_runtime(self) -> Serving:
         """Return the state that this partition serves requests from, after checking that it is up to date.

@@ -11,6 +11,9 @@ conditions holds for every other partition (peer):
 
 * One of the peer's renewals reports that it has applied the write.
 
+* The process that may hold the lease has sent a *receipt* for the write, or for a later one of the same
+  history. Receipts bypass etcd, and are used for nothing else.
+
 * The peer's lease has expired. The partition takes the peer's last renewal that was committed *before* the
   write, and waits T x (1 + CLOCK_RATE_ERROR) plus a margin from the time that it saw that renewal. Later
   renewals do not matter: etcd delivers them to the peer after the write, so the peer has applied the write by
@@ -37,12 +40,29 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
+from typing import NamedTuple
 
 from hsm_pool import limits
 from hsm_pool.partition.core.model import RecordName
 
 WAIT_SECONDS = limits.LEASE_SECONDS * (1 + limits.CLOCK_RATE_ERROR) + limits.WAIT_MARGIN_SECONDS
 """How long after a renewal was observed its sender may still hold the resulting lease."""
+_RECEIPTS_MAX = 8
+"""How many of a peer's receipts are retained, because one can arrive before its transaction."""
+
+
+class Position(NamedTuple):
+    """Identifies a transaction, and with it all earlier ones."""
+
+    sequence: int
+    digest: bytes
+    epoch: int
+    """A receipt is authenticated with this epoch's key, so an older key cannot confirm a newer write."""
+
+
+class Receipt(NamedTuple):
+    incarnation: int
+    position: Position
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +81,8 @@ class PeerRenewal:
     while its clock is skewed or its etcd watch is stuck.
     """
     applied_revision: int = 0
+    receives_receipts: bool = False
+    """Whether this partition's receipts reach the sender."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,6 +104,8 @@ class _Pending:
     sequence: int
     names: tuple[RecordName, ...]
     holds: tuple[_Hold, ...]
+    position: Position | None = None
+    """None after a load, which only renewals can confirm."""
 
 
 def _pending_name(name: RecordName) -> RecordName:
@@ -99,6 +123,8 @@ class FreshnessTracker:
         self._own_index = own_index
         self._peers: dict[int, PeerRenewal] = {}
         """The latest renewal of each peer. An entry is replaced, but never removed."""
+        self._receipts: dict[int, deque[Receipt]] = {}
+        """The latest receipts of each peer, in ascending order."""
         self._exited: dict[int, int] = {}
         """The highest incarnation of each peer that is known to have exited. It never decreases."""
         self._reported: dict[int, int] = {}
@@ -132,6 +158,43 @@ class FreshnessTracker:
             # The peer built this renewal after every renewal that the load may have missed.
             self._hidden.pop(index, None)
         return True
+
+    def observe_receipt(self, index: int, receipt: Receipt) -> None:
+        known = self._receipts.setdefault(index, deque(maxlen=_RECEIPTS_MAX))
+        if not known or known[-1] < receipt:
+            known.append(receipt)
+        self._confirm(index, receipt)
+
+    def forget_receipts(self, index: int) -> None:
+        self._receipts.pop(index, None)
+
+    def _confirm(self, index: int, receipt: Receipt) -> None:
+        """Stop waiting for the receipt's sender, in its transaction and the earlier ones, if that is applied.
+
+        Other incarnations are not affected, because a replaced process can run beside its successor.
+        """
+        is_covered = False
+        sender = (index, receipt.incarnation)
+        for pending in reversed(self._queue):
+            is_covered |= pending.position == receipt.position
+            if is_covered:
+                pending.holds = tuple(
+                    hold for hold in pending.holds if (hold.index, hold.incarnation) != sender
+                )
+
+    def receipts_from(self) -> frozenset[int]:
+        """Return the peers whose receipts can replace their renewals, because none is known to be missing."""
+        return frozenset(
+            index
+            for index, peer in self._peers.items()
+            if index not in self._hidden
+            and (receipts := self._receipts.get(index))
+            and receipts[-1].incarnation == peer.incarnation
+            and receipts[-1].position.sequence >= peer.applied_sequence
+        )
+
+    def all_receive_receipts(self, now: float) -> bool:
+        return all(self._peers[index].receives_receipts for index in self.lease_holders(now))
 
     def is_superseded(self, index: int, incarnation: int) -> bool:
         """Return whether a peer is known to have restarted since this incarnation."""
@@ -174,10 +237,16 @@ class FreshnessTracker:
         if known is not None and incarnation <= known.incarnation:
             self._exited[index] = max(incarnation, self._exited.get(index, 0))
 
-    def applied(self, sequence: int, names: tuple[RecordName, ...], now: float) -> None:
+    def applied(
+        self, sequence: int, names: tuple[RecordName, ...], now: float, position: Position | None = None
+    ) -> None:
         """Record that a transaction was applied here. The records that it changed become pending."""
         names = tuple(map(_pending_name, names))
-        self._queue.append(_Pending(sequence, names, self._holds()))
+        self._queue.append(_Pending(sequence, names, self._holds(), position))
+        for index, receipts in self._receipts.items():
+            for receipt in receipts:
+                if receipt.position.sequence == sequence:
+                    self._confirm(index, receipt)
         for name in names:
             self._pending[name] = sequence
         self.advance(now)

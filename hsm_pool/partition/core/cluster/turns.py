@@ -1,9 +1,7 @@
-"""Decides in which order partitions with concurrent writes commit and confirm, without I/O.
+"""Decides in which order partitions with concurrent writes commit, without I/O.
 
-Partitions that commit at the same time lose transactions to each other, and each transaction that wins costs
-a renewal from every partition. They therefore commit in turns, in the order of their indexes. A partition
-also confirms its own transaction together with the next one, because its response does not need that renewal.
-The next writer sends its confirmation within its transaction, so only one renewal per transaction remains.
+Partitions that commit at the same time lose transactions to each other. They therefore commit in turns, in
+the order of their indexes.
 
 A partition takes turns only under *contention*: a peer has committed while it had a write in progress itself.
 A single client never causes that, because it writes again only after every partition has applied its last
@@ -12,13 +10,11 @@ write. No partition waits for a peer that missed its last turn, so a dead or idl
 A batch that is slow to evaluate would still lose to every quick one. A partition therefore reports its
 consecutive losses in its renewals, and the others give it *precedence*.
 
-No guarantee depends on the waits. A carried renewal does affect guarantee G2, because it can overwrite a
-newer renewal; :mod:`hsm_pool.partition.core.cluster.freshness` allows for that.
+No guarantee depends on the waits.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
@@ -26,10 +22,6 @@ from hsm_pool import limits
 
 TURN_SECONDS: Final = 0.05
 """How long after a transaction the others wait for the partition whose turn it is."""
-CONFIRMATION_SECONDS: Final = 0.025
-"""How long a confirmation waits for the next transaction. This is shorter than a turn, because the next
-writer needs that confirmation first if it reads the same records.
-"""
 CONTENTION_SECONDS: Final = 0.25
 """How long the partitions take turns after the last sign of contention."""
 LOSSES_MIN: Final = 2
@@ -45,11 +37,10 @@ class _Claim:
 
 
 class Turns:
-    """Not thread-safe. ``may_carry`` returns whether all partitions accept a renewal within a transaction."""
+    """Not thread-safe."""
 
-    def __init__(self, index: int, may_carry: Callable[[], bool]) -> None:
+    def __init__(self, index: int) -> None:
         self._index = index
-        self._may_carry = may_carry
         self.is_writing = False
         """Whether this partition has a write that is queued, in flight or not yet confirmed."""
         self.losses = 0
@@ -94,24 +85,6 @@ class Turns:
             if (claim.losses, index) > (self.losses, self._index)
         )
         return max((0.0, *ahead))
-
-    def carries_confirmation(self, now: float) -> bool:
-        """Return whether this partition is next, and confirms the last transaction within its own.
-
-        All partitions must be writing. With only two, each response would wait for the other's callers.
-        """
-        is_next = (self._last_writer + 1) % limits.PARTITIONS == self._index
-        all_write = len(self._writers) == limits.PARTITIONS
-        return is_next and all_write and now < self._contended_until and self._may_carry()
-
-    def confirmation_wait_seconds(self, now: float) -> float:
-        """Return how much longer a renewal waits for the next transaction, or 0."""
-        seconds = max(0.0, self._written_at + CONFIRMATION_SECONDS - now)
-        if self._last_writer == self._index:
-            return min(seconds, self.wait_seconds(now))
-        if self.carries_confirmation(now):
-            return seconds
-        return 0.0
 
     def wait_seconds(self, now: float) -> float:
         """Return how much longer this partition waits for its turn, or 0."""

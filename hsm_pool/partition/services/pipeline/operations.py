@@ -422,6 +422,7 @@ _ROWS: tuple[Rule, ...] = (
         _no_role("Cosign", Kind.PARTITION, polled=True),
         _no_role("GetFindings", Kind.PARTITION, polled=True),
         _no_role("ForgetFindings", Kind.PARTITION, polled=True),
+        _no_role("WatchReceipts", Kind.PARTITION, polled=True),
         _no_role("CheckVersions", Kind.PARTITION, polled=True),
         _no_role("SetTransition", Kind.PARTITION, polled=True),
     ),

@@ -46,6 +46,7 @@ NOT_AUDITED = {
     "/mhsm.peer.v1.PeerService/ForgetFindings",
     "/mhsm.peer.v1.PeerService/SetTransition",
     "/mhsm.peer.v1.PeerService/CheckVersions",
+    "/mhsm.peer.v1.PeerService/WatchReceipts",
     "/mhsm.compat.v1.CompatService/ListFindings",
     "/mhsm.region.v1.RegionService/GetRegionStatus",
     "/mhsm.region.v1.RegionService/ExchangeChanges",

@@ -31,8 +31,15 @@ OTHER_MESSAGES = {
     # Sent to the other region.
     "RegionMessage",
     "Handover",
+    "DiskCopy",
+    "Receipt",
 }
-TIMING_FIELDS = {"Renewal.confirmed_offset_ms", "Renewal.idle", "Renewal.lost_transactions"}
+TIMING_FIELDS = {
+    "Renewal.confirmed_offset_ms",
+    "Renewal.idle",
+    "Renewal.lost_transactions",
+    "Renewal.receipts_from",
+}
 """Hints that only a running pool sets."""
 
 

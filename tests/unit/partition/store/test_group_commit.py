@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import itertools
 import queue
 import random
 import threading
@@ -10,18 +11,21 @@ from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 
 import orjson
 import pytest
 
+from hsm_pool import limits
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import CommitUnknown, PayloadTooLarge
-from hsm_pool.partition.core.cluster.turns import Turns
+from hsm_pool.partition.core.cluster import freshness
+from hsm_pool.partition.core.commands import DrainPartition
 from hsm_pool.partition.core.model import POOL, PoolRecord, Record, object_name
 from hsm_pool.partition.deadline import Deadline
-from hsm_pool.partition.store import chain, committer, loading, record_levels
+from hsm_pool.partition.store import chain, committer, loading
 from hsm_pool.partition.store.committer import Mutation
 from hsm_pool.partition.store.confirmations import Confirmations
 from hsm_pool.partition.store.etcd_client import (
@@ -150,18 +154,27 @@ class Partitions:
         self.store = store = Store(first.puts, lost)
         self.tampered: list[str] = []
         self.replicas = [new_replica(PoolKeys(POOL_ID, KEYS.export()), index, 1) for index in range(3)]
+        self.blocked: set[tuple[int, int]] = set()
+        """The senders and receivers between which receipts are lost."""
         self.followers = []
         self.committers = []
         for replica in self.replicas:
             state = StateDirectory(directory / str(replica.index))
-            confirmations = Confirmations(replica, state, self.tampered.append)
+            confirmations = Confirmations(
+                replica, state, self.tampered.append, partial(self._send_receipt, replica.index)
+            )
             self.followers.append(
                 Follower(store, replica, state, confirmations, lambda reason, _: self.tampered.append(reason))
             )
-            self.committers.append(new_committer(store, replica, confirmations.for_transaction))
+            self.committers.append(new_committer(store, replica))
         for follower in self.followers:
             follower.start()
         until(lambda: all(replica.lease.remaining() for replica in self.replicas), 60, "three leases")
+
+    def _send_receipt(self, sender: int, receipt: bytes) -> None:
+        for replica in self.replicas:
+            if replica.index != sender and (sender, replica.index) not in self.blocked:
+                replica.receipts.observe(receipt)
 
     def write(self, indices: Sequence[int], count: int) -> list[str]:
         """Run one writer per given partition, each creating keys in sequence, and return all key names."""
@@ -215,7 +228,7 @@ def test_concurrent_writers_lose_nothing_when_responses_are_lost(partitions: Par
 
 @pytest.mark.parametrize("partitions", [0.0], indirect=True)
 def test_concurrent_writes_at_one_partition_are_batched(partitions: Partitions) -> None:
-    """Each transaction costs a renewal from every partition, so writes must share transactions."""
+    """Each transaction costs a confirmation from every partition, so writes must share transactions."""
     written = partitions.write([0] * WRITERS, 20)
     assert len(written) == 20 * WRITERS
     assert partitions.store.committed <= len(written) / 2
@@ -253,118 +266,76 @@ def test_queued_write_waits_a_limited_time_for_the_previous_caller(
     assert partitions.store.committed == 2
 
 
-@pytest.mark.parametrize("partitions", [0.0], indirect=True)
-def test_renewal_that_confirms_a_peers_transaction_is_not_delayed(
-    partitions: Partitions, monkeypatch: pytest.MonkeyPatch
+@pytest.fixture
+def unscheduled(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Partitions]:
+    """Partitions that receive receipts, and whose waits neither a periodic renewal nor an expiry can end."""
+    for module, name in ((limits, "RENEWAL_SECONDS"), (limits, "LEASE_SECONDS"), (freshness, "WAIT_SECONDS")):
+        monkeypatch.setattr(module, name, 3600.0)
+    started = Partitions(0.0, tmp_path)
+    renew_all(started)
+    yield started
+    started.close()
+
+
+def renew_all(partitions: Partitions) -> None:
+    """Do what a few periods would."""
+    for follower in partitions.followers * 3:
+        follower._renew_once()
+
+
+def renewing_partitions(partitions: Partitions) -> set[int]:
+    """Write at each partition, and return those that confirm the writes with renewals."""
+    partitions.write([0], 2)  # an earlier renewal may still be in progress
+    first = partitions.replicas[0].snapshot.head.sequence
+    for index in range(3):
+        assert partitions.write([index], 1)
+    with partitions.store.lock:
+        changes = [change for revision in partitions.store.history for change in revision.changes]
+    renewals = (
+        record_pb2.Renewal.FromString(c.value) for c in changes if c.key.startswith(chain.FRESH_PREFIX)
+    )
+    return {each.partition_index for each in renewals if each.applied_sequence > first}
+
+
+def test_a_write_needs_no_renewal(unscheduled: Partitions) -> None:
+    assert renewing_partitions(unscheduled) == set()
+
+
+@pytest.mark.parametrize("link", list(itertools.permutations(range(3), 2)), ids=str)
+@pytest.mark.parametrize("is_noticed", [True, False])
+def test_renewals_replace_the_receipts_of_a_blocked_link_until_it_works(
+    unscheduled: Partitions, link: tuple[int, int], is_noticed: bool
 ) -> None:
-    """The peer's response waits for that renewal, although the newest transaction is this partition's."""
-    partitions.write([0], 1)
-    replica = partitions.replicas[0]
-    state = partitions.followers[0]._state
-    write_head = state.write_head
-    saving = threading.Event()
-    resumed = threading.Event()
-    delayed = threading.Event()
-
-    def write_head_when_resumed(*arguments: object) -> None:
-        saving.set()
-        assert resumed.wait(60)
-        write_head(*arguments)
-
-    def record_delay() -> None:
-        if partitions.followers[0]._confirmations.saved_sequence < sequence:
-            delayed.set()
-
-    monkeypatch.setattr(state, "write_head", write_head_when_resumed)
-    with ThreadPoolExecutor(3) as threads:
-        writes = []
-        for name, index in (("blocks-the-renewer", 1), ("peers", 2), ("own", 0)):
-            sequence = replica.snapshot.head.sequence + 1
-            submit = partitions.committers[index].submit
-            writes.append(threads.submit(submit, Mutation(create(name, 1)), Deadline.after(60)))
-            assert replica.wait_applied(sequence, 60)
-            assert saving.wait(60)
-        monkeypatch.setattr(replica.turns, "await_next_transaction", record_delay)
-        resumed.set()
-    for write in writes:
-        write.result()
-    until(lambda: partitions.followers[0]._confirmations.saved_sequence == sequence, 60, "the renewal")
-    assert not delayed.is_set()
+    sender, receiver = link
+    unscheduled.blocked.add(link)
+    if is_noticed:
+        unscheduled.replicas[receiver].receipts.observe_disconnect(sender)
+    else:
+        unscheduled.write([sender], 1)
+        unscheduled.followers[sender]._renew_once()
+    assert sender in renewing_partitions(unscheduled)
+    unscheduled.blocked.clear()
+    unscheduled.write([receiver], 1)
+    renew_all(unscheduled)
+    assert renewing_partitions(unscheduled) == set()
 
 
-def carried_renewals(store: Store) -> list[record_pb2.Renewal]:
-    with store.lock:
-        revisions = [{change.key: change.value for change in one.changes} for one in store.history]
-    return [
-        record_pb2.Renewal.FromString(value)
-        for values in revisions
-        for key, value in values.items()
-        if chain.HEAD_KEY in values and key.startswith(chain.FRESH_PREFIX)
-    ]
+def test_a_drain_surrenders_the_lease_at_once(unscheduled: Partitions) -> None:
+    unscheduled.committers[0].submit(Mutation(DrainPartition(0, frozenset({0, 1, 2}))), Deadline.after(60))
+    until(lambda: unscheduled.replicas[1].peers.lease_holders() == {1, 2}, 60, "the surrender")
 
 
-@pytest.mark.parametrize("partitions", [0.0], indirect=True)
-@pytest.mark.parametrize("is_writable", [True, False])
-def test_transaction_confirms_its_predecessor_only_after_saving_it(
-    partitions: Partitions, monkeypatch: pytest.MonkeyPatch, is_writable: bool
+def test_a_transaction_is_confirmed_only_after_it_is_saved(
+    unscheduled: Partitions, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """G6: a partition must be able to detect the rollback of each transaction that it has confirmed."""
-    carrier = partitions.replicas[1]
-    state = partitions.followers[1]._state
-    is_held = threading.Event()
-    resumed = threading.Event()
-
-    def hold_renewer() -> None:
-        is_held.set()
-        assert resumed.wait(60)
 
     def fail(*_: object) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    monkeypatch.setattr(carrier.turns, "await_next_transaction", hold_renewer)
-    monkeypatch.setattr(carrier.turns, "carries_confirmation", lambda: True)
-    assert is_held.wait(60)
-    sequence = carrier.snapshot.head.sequence + 1
-    with ThreadPoolExecutor(1) as threads, monkeypatch.context() as patch:
-        if not is_writable:
-            patch.setattr(state, "write_head", fail)
-        first = threads.submit(partitions.write, [0], 1)
-        assert carrier.wait_applied(sequence, 60)
-        partitions.committers[1].submit(Mutation(create("carrier", 1)), Deadline.after(60))
-        assert partitions.replicas[0].wait_applied(sequence + 1, 60)
-        confirmed = partitions.replicas[0].peers._tracker.peers()[1].applied_sequence
-        saved, _ = state.read_head(carrier.snapshot.keys)
-        patch.undo()
-        resumed.set()
-    assert len(first.result()) == 1
-    assert confirmed == saved == (sequence if is_writable else sequence - 1)
-    assert not partitions.tampered
-
-
-@pytest.mark.parametrize("partitions", [0.0], indirect=True)
-@pytest.mark.parametrize("level", [record_levels.CARRIED_RENEWALS, record_levels.CARRIED_RENEWALS - 1])
-def test_transactions_carry_renewals_only_if_all_partitions_accept_them(
-    partitions: Partitions, monkeypatch: pytest.MonkeyPatch, level: int
-) -> None:
-    """An older partition would take the renewal for a change that the log entry does not list."""
-    monkeypatch.setattr(record_levels, "CURRENT", level)
-    # Only the level decides; the other conditions depend on timing.
-    monkeypatch.setattr(Turns, "carries_confirmation", lambda turns, _: turns._may_carry())
-    partitions.write([0, 1, 2], 3)
-    assert bool(carried_renewals(partitions.store)) == (level == record_levels.CARRIED_RENEWALS)
-    assert not partitions.tampered
-
-
-@pytest.mark.parametrize("partitions", [0.0], indirect=True)
-def test_transaction_never_carries_a_surrender(
-    partitions: Partitions, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """G2: it could overwrite a later renewal, and so hide a lease from a peer with older firmware."""
-    confirmations = partitions.followers[0]._confirmations
-    monkeypatch.setattr(partitions.replicas[0].turns, "carries_confirmation", lambda: True)
-    assert confirmations.for_transaction()
-    partitions.replicas[0].lease.stop()
-    assert confirmations.for_transaction() == {}
+    monkeypatch.setattr(unscheduled.followers[1]._state, "write_head", fail)
+    with pytest.raises(CommitUnknown):
+        unscheduled.committers[0].submit(Mutation(create("unsaved", 1)), Deadline.after(1))
 
 
 @pytest.mark.parametrize("partitions", [0.0], indirect=True)

@@ -116,7 +116,7 @@ def test_material_that_is_sealed_for_another_object_is_found(snapshot):
 def test_a_renewal_with_an_invalid_mac_is_not_sent(snapshot, tmp_path, monkeypatch):
     faults = []
     with closing(StateDirectory(tmp_path)) as state:
-        confirmations = Confirmations(new_replica(snapshot.keys, 0, 1), state, faults.append)
+        confirmations = Confirmations(new_replica(snapshot.keys, 0, 1), state, faults.append, lambda _: None)
         renewal = confirmations.next_renewal()
         assert not faults
         renewal.idle = not renewal.idle

@@ -142,6 +142,7 @@ def test_a_new_lease_does_not_validate_a_cached_read_of_older_state(
     cached = pool.replica.read(lambda view: view.get(NAME), Deadline.after(0))
 
     def catch_up_and_renew() -> float:
+        monkeypatch.setattr(pool.replica.lease, "remaining", lambda: 1.0)
         pool.write()
         return 1.0
 

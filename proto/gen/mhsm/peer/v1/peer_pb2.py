@@ -16,47 +16,51 @@ from mhsm.audit.v1 import audit_pb2 as mhsm_dot_audit_dot_v1_dot_audit__pb2
 from mhsm.evidence.v1 import evidence_pb2 as mhsm_dot_evidence_dot_v1_dot_evidence__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17mhsm/peer/v1/peer.proto\x12\x0cmhsm.peer.v1\x1a\x19mhsm/audit/v1/audit.proto\x1a\x1fmhsm/evidence/v1/evidence.proto\"\x12\n\x10\x42\x65ginHealRequest\"<\n\x11\x42\x65ginHealResponse\x12\r\n\x05nonce\x18\x01 \x01(\x0c\x12\x18\n\x10\x66irmware_version\x18\x02 \x01(\r\"z\n\x0bHealRequest\x12\r\n\x05nonce\x18\x01 \x01(\x0c\x12\x15\n\rhealing_nonce\x18\x02 \x01(\x0c\x12\x17\n\x0fhpke_public_key\x18\x03 \x01(\x0c\x12,\n\x08\x65vidence\x18\x04 \x01(\x0b\x32\x1a.mhsm.evidence.v1.Evidence\"V\n\x0cHealResponse\x12\x18\n\x10sealed_pool_keys\x18\x01 \x01(\x0c\x12,\n\x08\x65vidence\x18\x02 \x01(\x0b\x32\x1a.mhsm.evidence.v1.Evidence\"\x81\x01\n\rCosignRequest\x12\x12\n\ncheckpoint\x18\x01 \x01(\t\x12/\n\x06signer\x18\x02 \x01(\x0b\x32\x1f.mhsm.audit.v1.CheckpointSigner\x12\x10\n\x08old_size\x18\x03 \x01(\x04\x12\x19\n\x11\x63onsistency_proof\x18\x04 \x03(\x0c\"j\n\x0e\x43osignResponse\x12\x13\n\x0b\x63osignature\x18\x01 \x01(\t\x12\x12\n\nknown_size\x18\x02 \x01(\x04\x12/\n\x06signer\x18\x03 \x01(\x0b\x32\x1f.mhsm.audit.v1.CheckpointSigner\"r\n\x10PartitionFinding\x12\x0c\n\x04rule\x18\x01 \x01(\t\x12\r\n\x05vault\x18\x02 \x01(\t\x12\x0f\n\x07message\x18\x03 \x01(\t\x12\r\n\x05\x63ount\x18\x04 \x01(\x04\x12\x10\n\x08\x66irst_ms\x18\x05 \x01(\x03\x12\x0f\n\x07last_ms\x18\x06 \x01(\x03\"6\n\x12GetFindingsRequest\x12\x10\n\x08since_ms\x18\x01 \x01(\x03\x12\x0e\n\x06run_id\x18\x02 \x01(\t\"Z\n\x13GetFindingsResponse\x12\x30\n\x08\x66indings\x18\x01 \x03(\x0b\x32\x1e.mhsm.peer.v1.PartitionFinding\x12\x11\n\tdiscarded\x18\x02 \x01(\x04\"8\n\x15\x46orgetFindingsRequest\x12\x1f\n\x17\x62udgets_and_transitions\x18\x01 \x01(\x08\"\x18\n\x16\x46orgetFindingsResponse\"h\n\x14SetTransitionRequest\x12\x11\n\tobject_id\x18\x01 \x01(\t\x12,\n\x05phase\x18\x02 \x01(\x0e\x32\x1d.mhsm.peer.v1.TransitionPhase\x12\x0f\n\x07\x65nds_ms\x18\x03 \x01(\x03\"\x17\n\x15SetTransitionResponse\"\x96\x01\n\x14\x43heckVersionsRequest\x12<\n\x08versions\x18\x01 \x03(\x0b\x32*.mhsm.peer.v1.CheckVersionsRequest.Version\x1a@\n\x07Version\x12\x11\n\tobject_id\x18\x01 \x01(\t\x12\x12\n\nversion_id\x18\x02 \x01(\t\x12\x0e\n\x06\x64igest\x18\x03 \x01(\x0c\")\n\x15\x43heckVersionsResponse\x12\x10\n\x08\x63\x61n_read\x18\x01 \x01(\x08*\xaf\x01\n\x0fTransitionPhase\x12 \n\x1cTRANSITION_PHASE_UNSPECIFIED\x10\x00\x12\x1d\n\x19TRANSITION_PHASE_DELETING\x10\x01\x12\x1f\n\x1bTRANSITION_PHASE_RECOVERING\x10\x02\x12\x1c\n\x18TRANSITION_PHASE_PURGING\x10\x03\x12\x1c\n\x18TRANSITION_PHASE_ISSUING\x10\x04\x32\xc4\x04\n\x0bPeerService\x12L\n\tBeginHeal\x12\x1e.mhsm.peer.v1.BeginHealRequest\x1a\x1f.mhsm.peer.v1.BeginHealResponse\x12=\n\x04Heal\x12\x19.mhsm.peer.v1.HealRequest\x1a\x1a.mhsm.peer.v1.HealResponse\x12\x43\n\x06\x43osign\x12\x1b.mhsm.peer.v1.CosignRequest\x1a\x1c.mhsm.peer.v1.CosignResponse\x12R\n\x0bGetFindings\x12 .mhsm.peer.v1.GetFindingsRequest\x1a!.mhsm.peer.v1.GetFindingsResponse\x12[\n\x0e\x46orgetFindings\x12#.mhsm.peer.v1.ForgetFindingsRequest\x1a$.mhsm.peer.v1.ForgetFindingsResponse\x12X\n\rSetTransition\x12\".mhsm.peer.v1.SetTransitionRequest\x1a#.mhsm.peer.v1.SetTransitionResponse\x12X\n\rCheckVersions\x12\".mhsm.peer.v1.CheckVersionsRequest\x1a#.mhsm.peer.v1.CheckVersionsResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17mhsm/peer/v1/peer.proto\x12\x0cmhsm.peer.v1\x1a\x19mhsm/audit/v1/audit.proto\x1a\x1fmhsm/evidence/v1/evidence.proto\"\x16\n\x14WatchReceiptsRequest\"(\n\x15WatchReceiptsResponse\x12\x0f\n\x07receipt\x18\x01 \x01(\x0c\"\x12\n\x10\x42\x65ginHealRequest\"<\n\x11\x42\x65ginHealResponse\x12\r\n\x05nonce\x18\x01 \x01(\x0c\x12\x18\n\x10\x66irmware_version\x18\x02 \x01(\r\"z\n\x0bHealRequest\x12\r\n\x05nonce\x18\x01 \x01(\x0c\x12\x15\n\rhealing_nonce\x18\x02 \x01(\x0c\x12\x17\n\x0fhpke_public_key\x18\x03 \x01(\x0c\x12,\n\x08\x65vidence\x18\x04 \x01(\x0b\x32\x1a.mhsm.evidence.v1.Evidence\"V\n\x0cHealResponse\x12\x18\n\x10sealed_pool_keys\x18\x01 \x01(\x0c\x12,\n\x08\x65vidence\x18\x02 \x01(\x0b\x32\x1a.mhsm.evidence.v1.Evidence\"\x81\x01\n\rCosignRequest\x12\x12\n\ncheckpoint\x18\x01 \x01(\t\x12/\n\x06signer\x18\x02 \x01(\x0b\x32\x1f.mhsm.audit.v1.CheckpointSigner\x12\x10\n\x08old_size\x18\x03 \x01(\x04\x12\x19\n\x11\x63onsistency_proof\x18\x04 \x03(\x0c\"j\n\x0e\x43osignResponse\x12\x13\n\x0b\x63osignature\x18\x01 \x01(\t\x12\x12\n\nknown_size\x18\x02 \x01(\x04\x12/\n\x06signer\x18\x03 \x01(\x0b\x32\x1f.mhsm.audit.v1.CheckpointSigner\"r\n\x10PartitionFinding\x12\x0c\n\x04rule\x18\x01 \x01(\t\x12\r\n\x05vault\x18\x02 \x01(\t\x12\x0f\n\x07message\x18\x03 \x01(\t\x12\r\n\x05\x63ount\x18\x04 \x01(\x04\x12\x10\n\x08\x66irst_ms\x18\x05 \x01(\x03\x12\x0f\n\x07last_ms\x18\x06 \x01(\x03\"6\n\x12GetFindingsRequest\x12\x10\n\x08since_ms\x18\x01 \x01(\x03\x12\x0e\n\x06run_id\x18\x02 \x01(\t\"Z\n\x13GetFindingsResponse\x12\x30\n\x08\x66indings\x18\x01 \x03(\x0b\x32\x1e.mhsm.peer.v1.PartitionFinding\x12\x11\n\tdiscarded\x18\x02 \x01(\x04\"8\n\x15\x46orgetFindingsRequest\x12\x1f\n\x17\x62udgets_and_transitions\x18\x01 \x01(\x08\"\x18\n\x16\x46orgetFindingsResponse\"h\n\x14SetTransitionRequest\x12\x11\n\tobject_id\x18\x01 \x01(\t\x12,\n\x05phase\x18\x02 \x01(\x0e\x32\x1d.mhsm.peer.v1.TransitionPhase\x12\x0f\n\x07\x65nds_ms\x18\x03 \x01(\x03\"\x17\n\x15SetTransitionResponse\"\x96\x01\n\x14\x43heckVersionsRequest\x12<\n\x08versions\x18\x01 \x03(\x0b\x32*.mhsm.peer.v1.CheckVersionsRequest.Version\x1a@\n\x07Version\x12\x11\n\tobject_id\x18\x01 \x01(\t\x12\x12\n\nversion_id\x18\x02 \x01(\t\x12\x0e\n\x06\x64igest\x18\x03 \x01(\x0c\")\n\x15\x43heckVersionsResponse\x12\x10\n\x08\x63\x61n_read\x18\x01 \x01(\x08*\xaf\x01\n\x0fTransitionPhase\x12 \n\x1cTRANSITION_PHASE_UNSPECIFIED\x10\x00\x12\x1d\n\x19TRANSITION_PHASE_DELETING\x10\x01\x12\x1f\n\x1bTRANSITION_PHASE_RECOVERING\x10\x02\x12\x1c\n\x18TRANSITION_PHASE_PURGING\x10\x03\x12\x1c\n\x18TRANSITION_PHASE_ISSUING\x10\x04\x32\xa0\x05\n\x0bPeerService\x12L\n\tBeginHeal\x12\x1e.mhsm.peer.v1.BeginHealRequest\x1a\x1f.mhsm.peer.v1.BeginHealResponse\x12=\n\x04Heal\x12\x19.mhsm.peer.v1.HealRequest\x1a\x1a.mhsm.peer.v1.HealResponse\x12\x43\n\x06\x43osign\x12\x1b.mhsm.peer.v1.CosignRequest\x1a\x1c.mhsm.peer.v1.CosignResponse\x12R\n\x0bGetFindings\x12 .mhsm.peer.v1.GetFindingsRequest\x1a!.mhsm.peer.v1.GetFindingsResponse\x12[\n\x0e\x46orgetFindings\x12#.mhsm.peer.v1.ForgetFindingsRequest\x1a$.mhsm.peer.v1.ForgetFindingsResponse\x12X\n\rSetTransition\x12\".mhsm.peer.v1.SetTransitionRequest\x1a#.mhsm.peer.v1.SetTransitionResponse\x12X\n\rCheckVersions\x12\".mhsm.peer.v1.CheckVersionsRequest\x1a#.mhsm.peer.v1.CheckVersionsResponse\x12Z\n\rWatchReceipts\x12\".mhsm.peer.v1.WatchReceiptsRequest\x1a#.mhsm.peer.v1.WatchReceiptsResponse0\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'mhsm.peer.v1.peer_pb2', _globals)
 if _descriptor._USE_C_DESCRIPTORS == False:
   DESCRIPTOR._options = None
-  _globals['_TRANSITIONPHASE']._serialized_start=1311
-  _globals['_TRANSITIONPHASE']._serialized_end=1486
-  _globals['_BEGINHEALREQUEST']._serialized_start=101
-  _globals['_BEGINHEALREQUEST']._serialized_end=119
-  _globals['_BEGINHEALRESPONSE']._serialized_start=121
-  _globals['_BEGINHEALRESPONSE']._serialized_end=181
-  _globals['_HEALREQUEST']._serialized_start=183
-  _globals['_HEALREQUEST']._serialized_end=305
-  _globals['_HEALRESPONSE']._serialized_start=307
-  _globals['_HEALRESPONSE']._serialized_end=393
-  _globals['_COSIGNREQUEST']._serialized_start=396
-  _globals['_COSIGNREQUEST']._serialized_end=525
-  _globals['_COSIGNRESPONSE']._serialized_start=527
-  _globals['_COSIGNRESPONSE']._serialized_end=633
-  _globals['_PARTITIONFINDING']._serialized_start=635
-  _globals['_PARTITIONFINDING']._serialized_end=749
-  _globals['_GETFINDINGSREQUEST']._serialized_start=751
-  _globals['_GETFINDINGSREQUEST']._serialized_end=805
-  _globals['_GETFINDINGSRESPONSE']._serialized_start=807
-  _globals['_GETFINDINGSRESPONSE']._serialized_end=897
-  _globals['_FORGETFINDINGSREQUEST']._serialized_start=899
-  _globals['_FORGETFINDINGSREQUEST']._serialized_end=955
-  _globals['_FORGETFINDINGSRESPONSE']._serialized_start=957
-  _globals['_FORGETFINDINGSRESPONSE']._serialized_end=981
-  _globals['_SETTRANSITIONREQUEST']._serialized_start=983
-  _globals['_SETTRANSITIONREQUEST']._serialized_end=1087
-  _globals['_SETTRANSITIONRESPONSE']._serialized_start=1089
-  _globals['_SETTRANSITIONRESPONSE']._serialized_end=1112
-  _globals['_CHECKVERSIONSREQUEST']._serialized_start=1115
-  _globals['_CHECKVERSIONSREQUEST']._serialized_end=1265
-  _globals['_CHECKVERSIONSREQUEST_VERSION']._serialized_start=1201
-  _globals['_CHECKVERSIONSREQUEST_VERSION']._serialized_end=1265
-  _globals['_CHECKVERSIONSRESPONSE']._serialized_start=1267
-  _globals['_CHECKVERSIONSRESPONSE']._serialized_end=1308
-  _globals['_PEERSERVICE']._serialized_start=1489
-  _globals['_PEERSERVICE']._serialized_end=2069
+  _globals['_TRANSITIONPHASE']._serialized_start=1377
+  _globals['_TRANSITIONPHASE']._serialized_end=1552
+  _globals['_WATCHRECEIPTSREQUEST']._serialized_start=101
+  _globals['_WATCHRECEIPTSREQUEST']._serialized_end=123
+  _globals['_WATCHRECEIPTSRESPONSE']._serialized_start=125
+  _globals['_WATCHRECEIPTSRESPONSE']._serialized_end=165
+  _globals['_BEGINHEALREQUEST']._serialized_start=167
+  _globals['_BEGINHEALREQUEST']._serialized_end=185
+  _globals['_BEGINHEALRESPONSE']._serialized_start=187
+  _globals['_BEGINHEALRESPONSE']._serialized_end=247
+  _globals['_HEALREQUEST']._serialized_start=249
+  _globals['_HEALREQUEST']._serialized_end=371
+  _globals['_HEALRESPONSE']._serialized_start=373
+  _globals['_HEALRESPONSE']._serialized_end=459
+  _globals['_COSIGNREQUEST']._serialized_start=462
+  _globals['_COSIGNREQUEST']._serialized_end=591
+  _globals['_COSIGNRESPONSE']._serialized_start=593
+  _globals['_COSIGNRESPONSE']._serialized_end=699
+  _globals['_PARTITIONFINDING']._serialized_start=701
+  _globals['_PARTITIONFINDING']._serialized_end=815
+  _globals['_GETFINDINGSREQUEST']._serialized_start=817
+  _globals['_GETFINDINGSREQUEST']._serialized_end=871
+  _globals['_GETFINDINGSRESPONSE']._serialized_start=873
+  _globals['_GETFINDINGSRESPONSE']._serialized_end=963
+  _globals['_FORGETFINDINGSREQUEST']._serialized_start=965
+  _globals['_FORGETFINDINGSREQUEST']._serialized_end=1021
+  _globals['_FORGETFINDINGSRESPONSE']._serialized_start=1023
+  _globals['_FORGETFINDINGSRESPONSE']._serialized_end=1047
+  _globals['_SETTRANSITIONREQUEST']._serialized_start=1049
+  _globals['_SETTRANSITIONREQUEST']._serialized_end=1153
+  _globals['_SETTRANSITIONRESPONSE']._serialized_start=1155
+  _globals['_SETTRANSITIONRESPONSE']._serialized_end=1178
+  _globals['_CHECKVERSIONSREQUEST']._serialized_start=1181
+  _globals['_CHECKVERSIONSREQUEST']._serialized_end=1331
+  _globals['_CHECKVERSIONSREQUEST_VERSION']._serialized_start=1267
+  _globals['_CHECKVERSIONSREQUEST_VERSION']._serialized_end=1331
+  _globals['_CHECKVERSIONSRESPONSE']._serialized_start=1333
+  _globals['_CHECKVERSIONSRESPONSE']._serialized_end=1374
+  _globals['_PEERSERVICE']._serialized_start=1555
+  _globals['_PEERSERVICE']._serialized_end=2227
 # @@protoc_insertion_point(module_scope)

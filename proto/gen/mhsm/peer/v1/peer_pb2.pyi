@@ -54,6 +54,45 @@ TRANSITION_PHASE_ISSUING: TransitionPhase.ValueType  # 4
 Global___TransitionPhase: _TypeAlias = TransitionPhase  # noqa: Y015
 
 @_typing.final
+class WatchReceiptsRequest(_message.Message):
+    """Request of WatchReceipts."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___WatchReceiptsRequest: _TypeAlias = WatchReceiptsRequest  # noqa: Y015
+
+@_typing.final
+class WatchReceiptsResponse(_message.Message):
+    """Response of WatchReceipts."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RECEIPT_FIELD_NUMBER: _builtins.int
+    receipt: _builtins.bytes
+    """A serialized mhsm.record.v1.Receipt, and its MAC."""
+    def __init__(
+        self,
+        *,
+        receipt: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["receipt", b"receipt"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___WatchReceiptsResponse: _TypeAlias = WatchReceiptsResponse  # noqa: Y015
+
+@_typing.final
 class BeginHealRequest(_message.Message):
     """Request of BeginHeal."""
 

@@ -50,6 +50,11 @@ class PeerServiceStub(object):
                 request_serializer=mhsm_dot_peer_dot_v1_dot_peer__pb2.CheckVersionsRequest.SerializeToString,
                 response_deserializer=mhsm_dot_peer_dot_v1_dot_peer__pb2.CheckVersionsResponse.FromString,
                 )
+        self.WatchReceipts = channel.unary_stream(
+                '/mhsm.peer.v1.PeerService/WatchReceipts',
+                request_serializer=mhsm_dot_peer_dot_v1_dot_peer__pb2.WatchReceiptsRequest.SerializeToString,
+                response_deserializer=mhsm_dot_peer_dot_v1_dot_peer__pb2.WatchReceiptsResponse.FromString,
+                )
 
 
 class PeerServiceServicer(object):
@@ -105,6 +110,13 @@ class PeerServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def WatchReceipts(self, request, context):
+        """Sends this partition's newest receipt, and each later one. It ends the caller's previous stream.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_PeerServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -142,6 +154,11 @@ def add_PeerServiceServicer_to_server(servicer, server):
                     servicer.CheckVersions,
                     request_deserializer=mhsm_dot_peer_dot_v1_dot_peer__pb2.CheckVersionsRequest.FromString,
                     response_serializer=mhsm_dot_peer_dot_v1_dot_peer__pb2.CheckVersionsResponse.SerializeToString,
+            ),
+            'WatchReceipts': grpc.unary_stream_rpc_method_handler(
+                    servicer.WatchReceipts,
+                    request_deserializer=mhsm_dot_peer_dot_v1_dot_peer__pb2.WatchReceiptsRequest.FromString,
+                    response_serializer=mhsm_dot_peer_dot_v1_dot_peer__pb2.WatchReceiptsResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -270,5 +287,22 @@ class PeerService(object):
         return grpc.experimental.unary_unary(request, target, '/mhsm.peer.v1.PeerService/CheckVersions',
             mhsm_dot_peer_dot_v1_dot_peer__pb2.CheckVersionsRequest.SerializeToString,
             mhsm_dot_peer_dot_v1_dot_peer__pb2.CheckVersionsResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def WatchReceipts(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(request, target, '/mhsm.peer.v1.PeerService/WatchReceipts',
+            mhsm_dot_peer_dot_v1_dot_peer__pb2.WatchReceiptsRequest.SerializeToString,
+            mhsm_dot_peer_dot_v1_dot_peer__pb2.WatchReceiptsResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)

@@ -47,6 +47,8 @@ class PeerServiceStub:
     """Notes that Azure would still be working on an object, or that a client has seen the work complete."""
     CheckVersions: _grpc.UnaryUnaryMultiCallable[_peer_pb2.CheckVersionsRequest, _peer_pb2.CheckVersionsResponse]
     """Reports whether this partition can read a stored version that the caller cannot."""
+    WatchReceipts: _grpc.UnaryStreamMultiCallable[_peer_pb2.WatchReceiptsRequest, _peer_pb2.WatchReceiptsResponse]
+    """Sends this partition's newest receipt, and each later one. It ends the caller's previous stream."""
 
 @_typing.type_check_only
 class PeerServiceAsyncStub(PeerServiceStub):
@@ -67,6 +69,8 @@ class PeerServiceAsyncStub(PeerServiceStub):
     """Notes that Azure would still be working on an object, or that a client has seen the work complete."""
     CheckVersions: _aio.UnaryUnaryMultiCallable[_peer_pb2.CheckVersionsRequest, _peer_pb2.CheckVersionsResponse]  # type: ignore[assignment]
     """Reports whether this partition can read a stored version that the caller cannot."""
+    WatchReceipts: _aio.UnaryStreamMultiCallable[_peer_pb2.WatchReceiptsRequest, _peer_pb2.WatchReceiptsResponse]  # type: ignore[assignment]
+    """Sends this partition's newest receipt, and each later one. It ends the caller's previous stream."""
 
 class PeerServiceServicer(metaclass=_abc_1.ABCMeta):
     """Served by each partition to the other partitions of its pool."""
@@ -126,5 +130,13 @@ class PeerServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_peer_pb2.CheckVersionsResponse, _abc.Awaitable[_peer_pb2.CheckVersionsResponse]]:
         """Reports whether this partition can read a stored version that the caller cannot."""
+
+    @_abc_1.abstractmethod
+    def WatchReceipts(
+        self,
+        request: _peer_pb2.WatchReceiptsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_peer_pb2.WatchReceiptsResponse], _abc.AsyncIterator[_peer_pb2.WatchReceiptsResponse]]:
+        """Sends this partition's newest receipt, and each later one. It ends the caller's previous stream."""
 
 def add_PeerServiceServicer_to_server(servicer: PeerServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -2222,6 +2222,7 @@ class Renewal(_message.Message):
     IDLE_FIELD_NUMBER: _builtins.int
     LOST_TRANSACTIONS_FIELD_NUMBER: _builtins.int
     CONFIRMED_OFFSET_MS_FIELD_NUMBER: _builtins.int
+    RECEIPTS_FROM_FIELD_NUMBER: _builtins.int
     partition_index: _builtins.int
     """Index of the partition."""
     incarnation: _builtins.int
@@ -2262,6 +2263,12 @@ class Renewal(_message.Message):
     """The sender's wall clock minus its CLOCK_BOOTTIME, in milliseconds, as a peer last confirmed it. Only the
     sender's next process reads it. Older firmware omits and ignores this field.
     """
+    @_builtins.property
+    def receipts_from(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The peers whose receipts reach the sender. Any other peer must confirm each transaction with a renewal.
+        Older firmware omits and ignores this field.
+        """
+
     def __init__(
         self,
         *,
@@ -2280,10 +2287,11 @@ class Renewal(_message.Message):
         idle: _builtins.bool = ...,
         lost_transactions: _builtins.int = ...,
         confirmed_offset_ms: _builtins.int | None = ...,
+        receipts_from: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_confirmed_offset_ms", b"_confirmed_offset_ms", "_lease_remaining_ms", b"_lease_remaining_ms", "confirmed_offset_ms", b"confirmed_offset_ms", "lease_remaining_ms", b"lease_remaining_ms"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_confirmed_offset_ms", b"_confirmed_offset_ms", "_lease_remaining_ms", b"_lease_remaining_ms", "applied_revision", b"applied_revision", "applied_sequence", b"applied_sequence", "confirmed_offset_ms", b"confirmed_offset_ms", "counter", b"counter", "epoch", b"epoch", "head_digest", b"head_digest", "idle", b"idle", "incarnation", b"incarnation", "lease_remaining_ms", b"lease_remaining_ms", "lost_transactions", b"lost_transactions", "mac", b"mac", "partition_index", b"partition_index", "record_level", b"record_level", "surrendered", b"surrendered", "wall_time_ms", b"wall_time_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_confirmed_offset_ms", b"_confirmed_offset_ms", "_lease_remaining_ms", b"_lease_remaining_ms", "applied_revision", b"applied_revision", "applied_sequence", b"applied_sequence", "confirmed_offset_ms", b"confirmed_offset_ms", "counter", b"counter", "epoch", b"epoch", "head_digest", b"head_digest", "idle", b"idle", "incarnation", b"incarnation", "lease_remaining_ms", b"lease_remaining_ms", "lost_transactions", b"lost_transactions", "mac", b"mac", "partition_index", b"partition_index", "receipts_from", b"receipts_from", "record_level", b"record_level", "surrendered", b"surrendered", "wall_time_ms", b"wall_time_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__confirmed_offset_ms: _TypeAlias = _typing.Literal["confirmed_offset_ms"]  # noqa: Y015
     _WhichOneofArgType__confirmed_offset_ms: _TypeAlias = _typing.Literal["_confirmed_offset_ms", b"_confirmed_offset_ms"]  # noqa: Y015
@@ -2295,6 +2303,46 @@ class Renewal(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__lease_remaining_ms) -> _WhichOneofReturnType__lease_remaining_ms | None: ...
 
 Global___Renewal: _TypeAlias = Renewal  # noqa: Y015
+
+@_typing.final
+class Receipt(_message.Message):
+    """States that a partition has applied a transaction, and synced its head. It is sent to the peers, not stored,
+    and is followed by an HMAC-SHA-256 of its bytes, under the MAC key of the epoch.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PARTITION_INDEX_FIELD_NUMBER: _builtins.int
+    INCARNATION_FIELD_NUMBER: _builtins.int
+    SEQUENCE_FIELD_NUMBER: _builtins.int
+    HEAD_DIGEST_FIELD_NUMBER: _builtins.int
+    EPOCH_FIELD_NUMBER: _builtins.int
+    partition_index: _builtins.int
+    """Index of the partition."""
+    incarnation: _builtins.int
+    """Counts the starts of the partition."""
+    sequence: _builtins.int
+    """The transaction's sequence number."""
+    head_digest: _builtins.bytes
+    """SHA-256 of its LogEntry."""
+    epoch: _builtins.int
+    """Its epoch."""
+    def __init__(
+        self,
+        *,
+        partition_index: _builtins.int = ...,
+        incarnation: _builtins.int = ...,
+        sequence: _builtins.int = ...,
+        head_digest: _builtins.bytes = ...,
+        epoch: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "head_digest", b"head_digest", "incarnation", b"incarnation", "partition_index", b"partition_index", "sequence", b"sequence"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Receipt: _TypeAlias = Receipt  # noqa: Y015
 
 @_typing.final
 class DiskCopy(_message.Message):

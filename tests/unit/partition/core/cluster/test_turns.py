@@ -10,7 +10,6 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from hsm_pool.partition.core.cluster.turns import (
-    CONFIRMATION_SECONDS,
     CONTENTION_SECONDS,
     PRECEDENCE_SECONDS,
     TURN_SECONDS,
@@ -21,9 +20,9 @@ from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.store.committer import Mutation
 
 
-def after_transactions(index, writers, *, may_carry=False):
+def after_transactions(index, writers):
     """Return the view of a partition that had a write in progress during all these transactions."""
-    order = Turns(index, lambda: may_carry)
+    order = Turns(index)
     order.is_writing = True
     for writer in writers:
         order.observe_transaction(writer, sequence=1, now=0.0)
@@ -40,13 +39,12 @@ def test_only_the_next_writer_goes_without_a_wait(writers, expected):
 
 
 def test_one_client_that_rotates_between_partitions_never_waits():
-    orders = [Turns(index, lambda: False) for index in range(3)]
+    orders = [Turns(index) for index in range(3)]
     for writer in [0, 1, 2, 0, 2, 1, 1, 0]:
         orders[writer].is_writing = True
         assert orders[writer].wait_seconds(0.0) == 0
         for order in orders:
             order.observe_transaction(writer, sequence=1, now=0.0)
-        assert orders[writer].confirmation_wait_seconds(0.0) == 0
         orders[writer].is_writing = False
 
 
@@ -66,28 +64,8 @@ def test_turns_end_when_the_writes_no_longer_overlap():
     assert order.wait_seconds(CONTENTION_SECONDS) == 0
 
 
-def test_without_carrying_only_the_writer_delays_its_confirmation():
-    """The writer's response needs the confirmations of the other two."""
-    writers = [0, 1, 2, 0]
-    waits = [after_transactions(index, writers).confirmation_wait_seconds(0.0) for index in range(3)]
-    assert waits == [CONFIRMATION_SECONDS, 0, 0]
-
-
-@pytest.mark.parametrize(
-    ("writers", "carriers"), [([0, 1, 2, 0], [1]), ([0, 1, 2], [0]), ([0, 1, 0], []), ([0, 1, 2, 1], [])]
-)
-def test_next_of_three_writers_confirms_within_its_transaction(writers, carriers):
-    for index in range(3):
-        order = after_transactions(index, writers, may_carry=True)
-        assert order.carries_confirmation(0.0) == (index in carriers)
-        if index != writers[-1]:
-            assert order.confirmation_wait_seconds(0.0) == (CONFIRMATION_SECONDS if index in carriers else 0)
-        assert order.confirmation_wait_seconds(CONFIRMATION_SECONDS) == 0
-        assert not order.carries_confirmation(CONTENTION_SECONDS)
-
-
 def test_one_loss_gives_no_precedence_and_two_do_until_the_peer_commits():
-    turns = Turns(0, lambda: False)
+    turns = Turns(0)
     turns.observe_renewal(1, losses=1, applied_sequence=5, now=10.0)
     assert turns.precedence_wait_seconds(10.0) == 0
     turns.observe_renewal(1, losses=2, applied_sequence=5, now=10.0)
@@ -99,7 +77,7 @@ def test_one_loss_gives_no_precedence_and_two_do_until_the_peer_commits():
 
 
 def test_the_precedence_of_a_dead_or_finished_peer_ends():
-    turns = Turns(0, lambda: False)
+    turns = Turns(0)
     turns.observe_renewal(1, losses=9, applied_sequence=5, now=10.0)
     assert turns.precedence_wait_seconds(10.0 + PRECEDENCE_SECONDS) == 0
     turns.observe_renewal(1, losses=0, applied_sequence=5, now=10.0)
@@ -110,7 +88,7 @@ def test_the_precedence_of_a_dead_or_finished_peer_ends():
 def test_exactly_one_of_two_losers_waits(losses):
     waits = []
     for index in range(2):
-        turns = Turns(index, lambda: False)
+        turns = Turns(index)
         turns.losses = losses[index]
         turns.observe_renewal(1 - index, losses[1 - index], applied_sequence=5, now=10.0)
         waits.append(turns.precedence_wait_seconds(10.0) > 0)
