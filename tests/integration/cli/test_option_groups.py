@@ -25,7 +25,10 @@ def accepted(name: str, annotation: str, namespace: dict[str, object], *, requir
     """Map each option that a parameter stands for to whether the command must have it."""
     if (name, annotation) == ("properties", "dict[str, Any]"):
         return {declared.name: True for declared in PROPERTIES}
-    group = namespace.get(annotation)
+    first, _, attribute = annotation.partition(".")
+    group = namespace.get(first)
+    if attribute:
+        group = getattr(group, attribute, None)
     if not is_dataclass(group):
         return {} if annotation == "click.Context" else {name: required}
     options: dict[str, bool] = {}

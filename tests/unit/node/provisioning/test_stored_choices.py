@@ -171,9 +171,15 @@ def test_no_option_is_forgotten(originals: dict[str, Path]) -> None:
     }
     # test_shared_port.py covers rest_port, and test_stored_mode.py strict_except.
     # tests/upgrade/test_rest_formats.py covers rest_formats. key_users and primary are not options.
-    assert set(other) | {"rest_port", "strict_except", "rest_formats", "key_users", "primary"} == {
-        field.name for field in fields(NewPool)
-    }
+    # test_disk_choice.py covers disk_copy.
+    assert set(other) | {
+        "rest_port",
+        "strict_except",
+        "rest_formats",
+        "key_users",
+        "primary",
+        "disk_copy",
+    } == {field.name for field in fields(NewPool)}
     for name, value in other.items():
         try:
             changed = changed_files(originals["default"], replace(NEW, **{name: value}), {name})
