@@ -30,7 +30,6 @@ AZURE_POLICY: Final = 7
 EKM_ADMINISTRATOR: Final = 8
 """Below this level, the role EKM Administrator and Azure's names for its data actions grant nothing."""
 REGIONS: Final = 9
-CARRIED_RENEWALS: Final = 10
-"""From this level on, a partition accepts a renewal within a transaction. Releases up to 1.6 send those."""
+# From level 10 on, a partition accepts a renewal within a transaction. Only 1.3 to 1.6 send those.
 FAULT_OCCURRENCES: Final = 11
 """Below this level, a partition ignores an injected fault's ``skip`` and ``name``."""
