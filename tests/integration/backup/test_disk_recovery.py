@@ -100,7 +100,7 @@ def test_the_newest_disk_has_every_acknowledged_write(tmp_path, officers, monkey
             secrets, shares = canaries.learn_secrets(old, officers)
             secrets["imported key"] = os.urandom(32)
             with old.client() as client:
-                client.import_key("revoked", octets=secrets["imported key"])
+                client.import_key("revoked", key_bytes=secrets["imported key"])
                 client.update_key("revoked", key_attributes=calls.attributes(enabled=False))
             with pytest.raises(keyspace.Unusable, match="etcd is using"):
                 survey.read_newest([old.directory])
