@@ -1,4 +1,4 @@
-"""The generated tables of the reference pages are up to date."""
+"""The generated tables of the manual are up to date."""
 
 import runpy
 

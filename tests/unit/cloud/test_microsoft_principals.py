@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 import pytest
 
 from hsm_pool.common.azure.microsoft_applications import APPLICATIONS
 from tests.unit.cloud.tenant import Tenant, claims, error_number
 
 RIGHTS_MANAGEMENT = "00000012-0000-0000-c000-000000000000"
-PAGE = Path(__file__).parents[3] / "docs/guides/azure/microsoft-services.md"
 
 
 @pytest.fixture
@@ -38,12 +35,6 @@ def test_every_spelling_is_the_same_principal(tenant):
             assert find(tenant, spelling) == [principal]
             token = claims(sign_in(tenant, spelling))
             assert (token["oid"], token["appid"]) == (principal["id"], principal["appId"])
-
-
-def test_the_page_lists_every_application():
-    rows = [line for line in PAGE.read_text().splitlines() if line.startswith("| ")][1:]
-    for row, application in zip(rows, APPLICATIONS, strict=True):
-        assert all(text in row for text in (application.name, application.application_id, *application.urls))
 
 
 def test_a_lowercase_word_is_still_the_users_own_principal(tenant):
