@@ -70,6 +70,22 @@ def test_clients_fails_for_a_lower_rate_or_a_longer_failover(name: str, now: int
 
 
 @pytest.mark.parametrize(
+    ("name", "now", "is_met"),
+    [
+        ("one_writer", 130, True),
+        ("one_writer", 100, False),
+        ("signatures", 96, True),
+        ("signatures", 94, False),
+    ],
+)
+def test_writers_fails_for_a_lower_rate_or_without_the_gain_of_receipts(name, now, is_met):
+    from benchmarks.writers import Sample, compare
+
+    release_1_6 = "e2535436d6dde3f9f860340b24dc39f1c4a0381f"
+    assert compare(release_1_6, {name: [(Sample(now), Sample(100))]})["within_target"] is is_met
+
+
+@pytest.mark.parametrize(
     ("beside_failures", "after_kill", "exit_code"),
     [
         ([[0.01], [0.02]], [5.0], 0),
