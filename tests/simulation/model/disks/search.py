@@ -102,7 +102,7 @@ class _Repair:
             elif outdated:
                 cluster = self._accept_loss(cluster, outdated)
             else:
-                return ""  # two members have no data, so the manual says to recover a backup
+                return ""  # two members have no data, so the manual says to recover in a new pool
             cluster = self._events.settle(cluster, ALL)
         states = [node.agent.state.name for node in cluster.nodes]
         return f"the pool cannot be repaired: its disks are {states}"
