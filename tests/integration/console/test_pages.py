@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import replace
 from datetime import UTC, datetime
+from unittest.mock import Mock
 
 import click
 import pytest
@@ -27,6 +28,7 @@ from hsm_pool.client.pool import Pool
 from hsm_pool.console import monitor, objects, text
 from hsm_pool.console.clients import Clients
 from hsm_pool.console.pages import ceremonies
+from hsm_pool.console.visit import Visit
 from hsm_pool.errors import Overloaded, PermissionDenied
 from hsm_pool.partition.services.compat import compatibility
 from mhsm.compat.v1.compat_pb2 import ListFindingsResponse
@@ -722,19 +724,25 @@ def test_a_partition_that_does_not_respond_is_shown_as_not_checked(console, monk
 def test_ceremonies_are_not_requested_from_partitions_without_a_lease(console, monkeypatch):
     """The client would retry each request for several seconds."""
     read_status_rows = ceremonies.read_status_rows
-    get_ceremony = Pool.get_ceremony
+    real_client = Visit.pool
     without_lease = {2}
     asked = set()
 
     def read_rows(*arguments):
         return [replace(row, fresh=row.index not in without_lease) for row in read_status_rows(*arguments)]
 
-    def record(client, partition):
-        asked.add(partition)
-        return get_ceremony(client, partition)
+    def recording_client(*arguments):
+        """Record only the page's client, because the monitor's thread requests ceremonies too."""
+        shared = real_client(*arguments)
+
+        def record(partition):
+            asked.add(partition)
+            return shared.get_ceremony(partition)
+
+        return Mock(wraps=shared, connection=shared.connection, get_ceremony=record)
 
     monkeypatch.setattr(ceremonies, "read_status_rows", read_rows)
-    monkeypatch.setattr(Pool, "get_ceremony", record)
+    monkeypatch.setattr(Visit, "pool", recording_client)
     assert "Ceremonies were not checked at partition 2" in console.text("/ceremonies")
     assert asked == {0, 1}
 
