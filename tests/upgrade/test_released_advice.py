@@ -19,7 +19,7 @@ pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full, pytest.mark.
 @pytest.mark.parametrize(
     ("site_name", "state", "exit_code", "verdict"),
     [
-        ("ThreeMachines", "images-while-stopped", UNREACHABLE, "end in a recovery from an earlier backup"),
+        ("ThreeMachines", "images-while-stopped", UNREACHABLE, "a way without loss exists"),
         ("ExternalStore", "external-store-alarm", UNREACHABLE, "a way without loss exists"),
         ("OneMachine", "copied-while-running", 0, "no step helps"),
         ("OneMachine", "two-members-paused", UNREACHABLE, "a way without loss exists"),
