@@ -49,6 +49,7 @@ VERSION_1_3 = replace(VERSION_1_0, commit="c55d5a29", version="1.3.0")
 VERSION_1_4 = replace(VERSION_1_0, commit="0f6191ef", version="1.4.0")
 VERSION_1_5 = replace(VERSION_1_0, commit="63844c22", version="1.5.0")
 VERSION_1_6 = replace(VERSION_1_0, commit="e2535436", version="1.6.0")
+VERSION_1_7 = replace(VERSION_1_0, commit="9d14b96d", version="1.7.0")
 RELEASES = (
     FIRST,
     WITH_VAULTS,
@@ -60,6 +61,7 @@ RELEASES = (
     VERSION_1_4,
     VERSION_1_5,
     VERSION_1_6,
+    VERSION_1_7,
 )
 """Before changing a stored format, add the last commit that writes the old one."""
 LATEST = RELEASES[-1]

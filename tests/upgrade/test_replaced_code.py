@@ -7,11 +7,14 @@ import json
 import pytest
 
 from tests.selection import default_cases
-from tests.upgrade.released import CURRENT, LATEST, VERSION_1_5
+from tests.upgrade.released import CURRENT, LATEST, RELEASES, VERSION_1_5, VERSION_1_6
 
 PROCESSES = {
     VERSION_1_5: ("node.supervisor", "identity.issuer", "node.link_process"),
-    LATEST: ("node.supervisor.__main__", "cloud.process.server", "node.cloud.link_process"),
+    **dict.fromkeys(
+        RELEASES[RELEASES.index(VERSION_1_6) :],
+        ("node.supervisor.__main__", "cloud.process.server", "node.cloud.link_process"),
+    ),
 }
 pytestmark = [
     pytest.mark.slow,
