@@ -1,7 +1,7 @@
 """The first 128 bits of the SHA-256 digest of each deterministic self-test's result.
 
 They were recorded from code that passes the published vectors in tests/vectors and tests/integration/payment.
-The answers of the storage tests are those of release 1.3.0. Those of the "formats" tests include the names of
+The answers of the storage tests are those of release 1.7.0. Those of the "formats" tests include the names of
 the model's fields, so they change if a field is renamed.
 """
 
@@ -53,5 +53,5 @@ KNOWN_ANSWERS: Final = {
     "sealed material": "aaaf840a9c410e7df7aaf0b1235899d6",
     "table digest": "02fd487f1806091260733f1ed149c476",
     "formats of the first release": "5194408717921be98ea8b7bf7ee10499",
-    "formats of 1.3.0": "ff04dafa52d4c9723e4dc94c7caa7766",
+    "formats of 1.7.0": "a8271b956a55a84c611cf17870029107",
 }
