@@ -9,12 +9,14 @@ RUN apt-get update \
     && python3 -m venv /opt/mhsm
 ENV PATH=/opt/mhsm/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin LANG=C.UTF-8
 COPY requirements/run.txt requirements/image.txt /src/requirements/
-RUN pip install --no-cache-dir --only-binary :all: --require-hashes -r /src/requirements/run.txt -r /src/requirements/image.txt
+# Without --no-deps, Debian 12's pip ignores the pin of a package that another requires with an extra.
+RUN pip install --no-cache-dir --only-binary :all: --no-deps --require-hashes -r /src/requirements/run.txt -r /src/requirements/image.txt
 COPY . /src
 # The controller has symbolic links to these modules, which Git on Windows checks out as text files.
 RUN cd /src/hsm_pool/partition/sandbox \
     && cp --remove-destination landlock.py system_calls.py ../firmware/canary.py /src/fabric_controller/ \
     && pip install --no-cache-dir --no-deps --no-build-isolation /src \
+    && pip check \
     && rm -rf /src
 # A directory below the optional volume, where the volumes of earlier releases have their pool.
 ENV MHSM_DATA_DIR=/data/pool

@@ -58,7 +58,7 @@ def test_generate_runs_every_generator_or_the_named_ones(run) -> None:
 @pytest.mark.parametrize("at_terminal", [False, True])
 def test_setup_names_all_missing_packages_and_lets_sudo_ask_only_at_a_terminal(tmp_path, at_terminal) -> None:
     programs = tmp_path / "scripts"
-    programs.mkdir()
+    shutil.copytree(SCRIPTS / "lib", programs / "lib")
     for name in ("bash", "dirname"):
         (programs / name).symlink_to(shutil.which(name))
     for name, body in {"id": "echo 1000", "sudo": 'echo sudo "$@"; exit 1'}.items():

@@ -29,7 +29,7 @@ def test_the_changelog_has_the_version() -> None:
 def setup(tmp_path: Path) -> Callable[..., str]:
     """Runs scripts/setup in a new clone whose Python only prints its arguments."""
     shutil.copytree(ROOT / "requirements", tmp_path / "requirements")
-    for name in ("scripts/setup", "pyproject.toml", "hsm_pool/__init__.py"):
+    for name in ("scripts/setup", "scripts/lib/install_locked.sh", "pyproject.toml", "hsm_pool/__init__.py"):
         (tmp_path / name).parent.mkdir(exist_ok=True)
         shutil.copy(ROOT / name, tmp_path / name)
     for name in (".venv/bin/python", ".etcd/etcd"):
