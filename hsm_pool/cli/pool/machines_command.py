@@ -29,6 +29,7 @@ _NEW_POOL_OPTIONS: Final = {
     "strict_except",
     "rest_formats",
     "testing",
+    "auto_heal",
     "keys_max",
     "versions_per_key_max",
     "audit_failure",

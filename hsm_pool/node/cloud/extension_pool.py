@@ -19,7 +19,7 @@ from hsm_pool.common import settings as settings_module
 from hsm_pool.common.files.atomic_write import write_atomically
 from hsm_pool.common.files.regular_files import read_own_file
 from hsm_pool.common.process import interpreter
-from hsm_pool.data_directory import cloud_settings, nested_pools, node_settings, pool_files
+from hsm_pool.data_directory import auto_heal, cloud_settings, nested_pools, node_settings, pool_files
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.cloud import cloud_certificates
 from hsm_pool.node.process_control.process_facts import supervisor_process_id
@@ -50,6 +50,7 @@ def prepare(files: RegionFiles, region: str, primary_region: str) -> None:
             attended=pool["attended"],
             recoverable_days=pool["recoverable_days"],
             etcd_binary=node.store_member.binary,
+            auto_heal=auto_heal.is_enabled(primary),
             pool_id=pool["pool_id"],
             primary=primary,
         )

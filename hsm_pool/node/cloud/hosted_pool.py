@@ -17,6 +17,7 @@ from hsm_pool import limits
 from hsm_pool.cloud.resource_manager import state
 from hsm_pool.common.process import interpreter
 from hsm_pool.data_directory import (
+    auto_heal,
     cloud_settings,
     development_client,
     nested_pools,
@@ -51,6 +52,7 @@ def provision(first_pool: Path, directory: Path, hsm: state.ManagedHsm) -> None:
         else etcd_binary.find_etcd(None),
         purge_protection=hsm.purge_protection,
         testing=partition.testing,
+        auto_heal=auto_heal.is_enabled(first_pool),
         strict=partition.strict,
         strict_except=partition.strict_except,
         first_user_id=pool.get("first_user_id", limits.FIRST_USER_ID),

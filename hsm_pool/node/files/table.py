@@ -17,7 +17,7 @@ from typing import Final, Literal, NamedTuple
 from hsm_pool.common import held_faults
 from hsm_pool.common.azure import shared_files
 from hsm_pool.common.files import spare_files
-from hsm_pool.data_directory import node_settings
+from hsm_pool.data_directory import auto_heal, node_settings
 from hsm_pool.data_directory.nested_pools import RECORDS
 from hsm_pool.data_directory.pool_files import ADMISSION_POLICY, INVENTORY, OWNER_ROOT, PLATFORM_ROOT
 from hsm_pool.limits import PARTITIONS
@@ -288,7 +288,7 @@ KINDS: Final = (
             *(f"{RECORDS}/*", "token-issuer/blob-accounts/*"),
             # Markers, whose absence is a valid state.
             *("region-*", "link-*", "policy/region-leaving", "token-issuer/backed-up"),
-            *("last-hsm-purge", "audit-view-start", held_faults.FILE),
+            *("last-hsm-purge", "audit-view-start", held_faults.FILE, auto_heal.FILE),
         ),
     ),
 )

@@ -35,7 +35,7 @@ from hsm_pool.common.settings import (
     TokenSettings,
     TraceSettings,
 )
-from hsm_pool.data_directory import development_client
+from hsm_pool.data_directory import auto_heal, development_client
 from hsm_pool.data_directory.development_client import object_id
 from hsm_pool.data_directory.issuer_files import ATTESTATION_KEY, KEYS_PATH, SIGNING_KEY, new_key
 from hsm_pool.data_directory.node_settings import AGENT_FILE, PARTITION_FILE
@@ -138,6 +138,7 @@ class NewPool:
     """The compatibility rules that are not enforced even if ``strict`` is true."""
     rest_formats: str = rest_formats.AZURE
     testing: bool = False
+    auto_heal: bool = False
     first_user_id: int = limits.FIRST_USER_ID
     """The first of the user ids that the processes run as when root starts the pool."""
     administrators: tuple[str, ...] = ()
@@ -610,3 +611,5 @@ class _Builder:
             "data_directory": str(self._final / base),
         }
         self._write_json(f"{base}/fabric.json", fabric)
+        if self._new.auto_heal:
+            self._write(self._machine_prefix(0) + auto_heal.FILE, b"")

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Literal
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.input_files import errors_for_file, read_value
 from hsm_pool.cli.common.suggestions import command_line_with
+from hsm_pool.cli.common.terminal import warn
 from hsm_pool.cli.pool import strict_options
 from hsm_pool.cli.pool.setup_command import find_or_fetch_etcd
 from hsm_pool.cli.pool.up import rest_format_options
@@ -31,7 +32,7 @@ from hsm_pool.common.settings import (
     TraceSettings,
     check_external_key_manager,
 )
-from hsm_pool.data_directory import cloud_settings, node_settings, pool_files
+from hsm_pool.data_directory import auto_heal, cloud_settings, node_settings, pool_files
 from hsm_pool.data_directory.cloud_settings import CloudSettings
 from hsm_pool.limits import ATTESTATION_AUTHORITIES_MAX
 from hsm_pool.node.etcd import etcd_binary
@@ -64,6 +65,7 @@ def new_pool(options: PoolOptions, *, find_etcd: bool) -> layout.NewPool:
         recoverable_days=options.recoverable_days,
         purge_protection=options.purge_protection,
         testing=options.testing,
+        auto_heal=options.auto_heal,
         keys_max=options.keys_max,
         versions_per_key_max=options.versions_per_key_max,
         audit_failure=options.audit_failure,
@@ -137,6 +139,15 @@ def plan_options(
         require_stopped(directory)
     node_settings.check_replaceable(files)
     return writes
+
+
+def plan_auto_heal(directory: Path, nested: Collection[Path], *, enabled: bool) -> list[Write]:
+    if 0 not in pool_files.local_nodes(pool_files.pool_settings(directory)):
+        # This is not an error, because the machines often share one service file or pod template.
+        warn("--auto-heal and --no-auto-heal take effect only on machine 0, which runs the controller")
+        return []
+    changed = [pool for pool in (directory, *nested) if auto_heal.is_enabled(pool) != enabled]
+    return [partial(auto_heal.store, pool, enabled=enabled) for pool in changed]
 
 
 def _check_settings(directory: Path, nodes: list[int]) -> None:

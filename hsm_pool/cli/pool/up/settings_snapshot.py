@@ -11,7 +11,7 @@ from hsm_pool.common.files.atomic_write import remove_durably, write_atomically
 from hsm_pool.common.files.regular_files import read_own_file, set_file_owner
 from hsm_pool.common.network import metrics_address
 from hsm_pool.common.settings import PAYMENT_HOST
-from hsm_pool.data_directory import cloud_settings, development_client, node_settings, pool_files
+from hsm_pool.data_directory import auto_heal, cloud_settings, development_client, node_settings, pool_files
 from hsm_pool.node.files import table
 from hsm_pool.node.provisioning import ports
 
@@ -19,6 +19,7 @@ _FILE_BYTES_MAX: Final = 16 * 1024 * 1024
 _IN_EVERY_POOL: Final = (
     pool_files.INVENTORY,  # its copies would bring the new settings back
     f"nodes/N/{node_settings.AGENT_FILE}",
+    auto_heal.FILE,
 )
 _IN_FIRST_POOL: Final = (
     "pool.json",
@@ -48,14 +49,15 @@ class SettingsSnapshot:
 
     def restore(self) -> None:
         """Undo the changes since the snapshot was taken. The pool must be stopped."""
-        for path, current in self._read().items():
+        files = self._read()
+        for path in files | self._copies:
             before = self._copies.get(path)
             if before is None and path.name == cloud_settings.FILE:
                 # Once a supervisor has run, the absence of this file counts as damage.
                 cloud_settings.store(self._directory, cloud_settings.CloudSettings())
             elif before is None:
                 remove_durably(path)
-            elif before.content != current.content:
+            elif path not in files or before.content != files[path].content:
                 mode = before.status.st_mode & 0o777
                 write_atomically(path, before.content, mode)
                 if os.geteuid() == 0:

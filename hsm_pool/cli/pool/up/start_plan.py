@@ -76,6 +76,8 @@ def plan(directory: Path, request: Request, losses: Losses, *, created: bool = F
     if not created:
         nested = [pool for pool in table.nested_pools(directory) if not losses.includes(pool)]
         writes += pool_settings.plan_options(directory, request.pool, request.explicit, nested)
+        if "auto_heal" in request.explicit:
+            writes += pool_settings.plan_auto_heal(directory, nested, enabled=request.pool.auto_heal)
     used_ports = chosen_ports.check(directory, request.ports, cloud)
     writes += pool_settings.plan_cloud_options(directory, request.cloud, cloud)
     writes += pool_settings.plan_payment_options(directory, request.payment, used_ports)

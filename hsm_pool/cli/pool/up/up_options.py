@@ -53,6 +53,7 @@ class PoolOptions:
     recoverable_days: int = 90
     purge_protection: bool = False
     testing: bool = False
+    auto_heal: bool = False
     keys_max: int = KEYS_MAX
     versions_per_key_max: int = VERSIONS_PER_KEY_MAX
     audit_failure: Literal["stop", "continue"] = "stop"
@@ -179,6 +180,11 @@ options: Final = combine(
         "--testing",
         is_flag=True,
         help="Create a pool with test controls (mhsm help test-controls). Cannot be changed later.",
+    ),
+    click.option(
+        "--auto-heal/--no-auto-heal",
+        help="Let the fabric controller replace a node whose data is lost or whose processes hang "
+        "(mhsm help controller). It is off in a new pool, and can be changed while the pool runs.",
     ),
     click.option(
         "--keys-max",
