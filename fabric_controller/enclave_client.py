@@ -56,6 +56,12 @@ _CHANNEL_OPTIONS: Final = (
     ("grpc.service_config_disable_resolution", 1),
     # Responses are tiny. Estimating the bandwidth would add a ping to every poll.
     ("grpc.http2.bdp_probe", 0),
+    # A machine that loses power closes no connection, and its name may get another address. grpcio uses
+    # keepalive_timeout_ms for TCP_USER_TIMEOUT, but only if keepalive_time_ms is set.
+    ("grpc.keepalive_time_ms", 10_000),
+    ("grpc.keepalive_timeout_ms", 5_000),
+    ("grpc.http2.ping_timeout_ms", 10_000),
+    ("grpc.dns_min_time_between_resolutions_ms", 2_000),
     # A restarted partition is seen within about one round.
     ("grpc.initial_reconnect_backoff_ms", 100),
     # This also bounds how long a TLS handshake may take: not too short for a busy machine.

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 import grpc
 
+from hsm_pool.common.network import keepalive
 from hsm_pool.common.network.channel_switch import ChannelSwitch
 
 if TYPE_CHECKING:
@@ -19,6 +20,8 @@ if TYPE_CHECKING:
 
 DIRECT = ("grpc.enable_http_proxy", 0)
 """The channel option that disables proxies."""
+_LOOK_UP_AGAIN = ("grpc.dns_min_time_between_resolutions_ms", 2_000)
+"""gRPC looks a name up again after a connection fails, but by default at most every 30 s."""
 SWITCH = ChannelSwitch()
 """Cuts all inner channels of this process. Only a testing pool's partition enables it."""
 
@@ -34,7 +37,9 @@ def credentials(identity: Identity) -> grpc.ChannelCredentials:
 def open_channel(
     endpoint: str, tls: grpc.ChannelCredentials, options: Sequence[tuple[str, int]] = ()
 ) -> grpc.Channel:
-    return SWITCH.attach(grpc.secure_channel(endpoint, tls, options=(*options, DIRECT)))
+    """``options`` override the defaults, with which a channel leaves the address of a vanished machine."""
+    chosen = dict((*keepalive.PEER, _LOOK_UP_AGAIN, *options, DIRECT))
+    return SWITCH.attach(grpc.secure_channel(endpoint, tls, options=tuple(chosen.items())))
 
 
 def open_peers(settings: PartitionSettings, options: Sequence[tuple[str, int]]) -> dict[int, grpc.Channel]:

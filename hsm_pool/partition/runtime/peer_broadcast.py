@@ -9,14 +9,13 @@ from typing import Any
 import grpc
 
 from hsm_pool import limits
-from hsm_pool.common.network import inner_channels, keepalive
+from hsm_pool.common.network import inner_channels
 from hsm_pool.common.process.threads import WorkerPool
 from hsm_pool.common.settings import PartitionSettings
 from hsm_pool.partition.deadline import Deadline
 from mhsm.peer.v1 import peer_pb2_grpc
 
 _OPTIONS = (
-    *keepalive.PEER,
     ("grpc.initial_reconnect_backoff_ms", 100),
     ("grpc.max_reconnect_backoff_ms", 500),
     ("grpc.use_local_subchannel_pool", 1),

@@ -9,7 +9,7 @@ from pathlib import Path
 import grpc
 import structlog
 
-from hsm_pool.common.network import inner_channels, keepalive
+from hsm_pool.common.network import inner_channels
 from hsm_pool.common.network.rpc_errors import from_rpc
 from hsm_pool.common.settings import PartitionSettings, Peer
 from hsm_pool.errors import EvidenceRefused, FirmwareUnavailable, PartitionStarting, PoolLocked
@@ -25,7 +25,7 @@ _log = structlog.get_logger()
 _CALL_SECONDS = 2.0
 _WITHOUT_KEYS = (PartitionStarting, PoolLocked)
 """Errors returned by a peer that does not have the keys either."""
-_OPTIONS = (*keepalive.PEER, ("grpc.max_reconnect_backoff_ms", 1_000), ("grpc.use_local_subchannel_pool", 1))
+_OPTIONS = (("grpc.max_reconnect_backoff_ms", 1_000), ("grpc.use_local_subchannel_pool", 1))
 
 
 class PeerHealing:

@@ -11,7 +11,7 @@ from typing import Final
 
 import grpc
 
-from hsm_pool.common.network import inner_channels, keepalive
+from hsm_pool.common.network import inner_channels
 from hsm_pool.common.process.threads import NO_THREAD, try_start
 from hsm_pool.common.settings import PartitionSettings
 from hsm_pool.errors import Overloaded
@@ -19,7 +19,6 @@ from hsm_pool.partition.runtime.serving import Serving
 from mhsm.peer.v1 import peer_pb2, peer_pb2_grpc
 
 _OPTIONS: Final = (
-    *keepalive.PEER,
     ("grpc.initial_reconnect_backoff_ms", 200),
     ("grpc.max_reconnect_backoff_ms", 1_000),
     ("grpc.use_local_subchannel_pool", 1),
