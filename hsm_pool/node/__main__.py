@@ -45,7 +45,15 @@ def main() -> int:
     held = confinement.confine_agent(settings, partition)
     idle_fork = idle_forks.fork()  # inside the sandbox, and before the agent reads its key or starts a thread
     other_members = partition.store.endpoints[1:]
-    agent.run(settings, lambda: agent.partition_command(settings), users, held, other_members, idle_fork)
+    agent.run(
+        settings,
+        lambda: agent.partition_command(settings),
+        users,
+        held,
+        other_members,
+        idle_fork,
+        partition.node_endpoint,
+    )
     return 0
 
 

@@ -94,6 +94,11 @@ class Disk(NamedTuple):
         return self.state in _LOST
 
     @property
+    def is_older_copy(self) -> bool:
+        """Whether the disk was rejected although it has had data, which means that it was rolled back."""
+        return self.state is State.REJECTED and self.version.counter > 0
+
+    @property
     def needs_consent(self) -> bool:
         return self.state in _NEEDS_CONSENT
 

@@ -26,6 +26,7 @@ from hsm_pool.node.etcd import disk_rule, store_member
 from hsm_pool.node.etcd.store_disk import StoreDisk
 from hsm_pool.node.forking.idle_forks import IdleFork
 from hsm_pool.node.node_agent import partition_admission as admission
+from hsm_pool.node.node_agent.condition_watch import ConditionWatch
 from hsm_pool.node.node_agent.disk_watch import DiskWatch, query_membership
 from hsm_pool.node.node_agent.exit_notice import ExitNotices, incarnation, partition_is_dead
 from hsm_pool.node.node_agent.partition_admission import AdmissionWatch
@@ -113,6 +114,7 @@ def run(
     held: HeldFiles | None = None,
     other_members: Sequence[str] = (),
     idle_fork: IdleFork | None = None,
+    own_endpoint: str = "",
 ) -> None:
     """Start and supervise the node's partition and etcd member. Call this from the main thread.
 
@@ -121,7 +123,7 @@ def run(
     ``command`` is called before each start of the partition. ``users`` is None for the current user. ``held``
     has the files that this process's Landlock rules refer to, and is None if it is not confined.
     ``other_members`` has the client endpoints of the other nodes' etcd members. ``idle_fork`` is for the
-    partition's first start.
+    partition's first start. ``own_endpoint`` is where the partition listens for node agents.
     """
     restart = RestartPolicy(settings, held)
     signals = SignalPipe()
@@ -158,10 +160,15 @@ def run(
     disk = StoreDisk(settings, admitted.number, users.store_member if users else None)
     version = INSTALLED
     query = partial(query_membership, settings.store_member, other_members, member_runs_as)
+    conditions = ConditionWatch(settings, own_endpoint, disk)
     watch = AdmissionWatch(
-        settings, admitted.number, query, lambda number: disk.apply(disk_rule.AdmissionUsed(number))
+        settings,
+        admitted.number,
+        query,
+        lambda number: disk.apply(disk_rule.AdmissionUsed(number)),
+        conditions.current,
     )
-    disk_watch = DiskWatch(settings, disk, query)
+    disk_watch = DiskWatch(settings, disk, query, conditions.current)
     _announce_exit(settings, notices)
     with selectors.DefaultSelector() as selector:
         for reader in (signals.reader, watch.reader, disk_watch.reader):
@@ -201,9 +208,11 @@ def run(
                     _start_store(settings, child, disk, users)
             if changed:
                 _report(settings, partition, member, disk)
+                conditions.update(partition, member)
             longest = _JOINING_SECONDS if disk.creating_log else _LOOP_SECONDS
             selector.select(next_wait_seconds(children, restart.wait_seconds(partition, longest)))
             signals.drain()
+    conditions.close()
     partition.stop(_PARTITION_STOP_SECONDS)
     if member and settings.store_member:
         member.stop(_STORE_STOP_SECONDS, partial(store_member.has_successor, settings.store_member))

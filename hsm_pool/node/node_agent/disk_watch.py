@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import subprocess
 import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -13,6 +12,7 @@ import grpc
 
 from hsm_pool.common import logs
 from hsm_pool.common.health.disk_reports import DiskReport, DiskVersion, PeerView
+from hsm_pool.common.health.node_condition import NodeCondition
 from hsm_pool.common.network import inner_channels
 from hsm_pool.common.process import process_environment
 from hsm_pool.common.process.threads import WorkerPool
@@ -22,6 +22,7 @@ from hsm_pool.node.etcd import disk_rule, membership, store_member
 from hsm_pool.node.etcd.disk_rule import Membership
 from hsm_pool.node.etcd.store_disk import StoreDisk
 from hsm_pool.node.process_control import processes
+from mhsm.enclave.v1 import enclave_pb2
 from mhsm.node.v1 import node_pb2, node_pb2_grpc
 
 _log = logs.ProblemLogger()
@@ -46,29 +47,28 @@ def query_membership(
         return Membership.ADDED  # the pool does not manage the members of an external cluster
     if not store_member.other_members_listen(member, _CALL_SECONDS):
         return Membership.NO_MAJORITY
+    output = processes.output_of(membership.command(member, endpoints), run_as, _QUERY_SECONDS)
     try:
-        result = subprocess.run(
-            processes.with_parent_death_signal(membership.command(member, endpoints), run_as),
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            env=processes.minimal_environment(),
-            timeout=_QUERY_SECONDS,
-            text=True,
-            check=True,
-        )
-        return Membership(result.stdout.strip())
-    except (OSError, ValueError, subprocess.SubprocessError) as error:
-        _log.warning("cannot query the store's membership", kind=type(error).__name__)
+        return Membership(output)
+    except ValueError:
+        _log.warning("cannot query the store's membership")
         return Membership.NO_MAJORITY
 
 
 class DiskWatch:
-    """Runs a thread that reports the disk's changes to the other partitions.
+    """Runs a thread that reports the disk's changes, and the node's ``condition``, to the other partitions.
 
     ``reader`` becomes readable when the other nodes' evidence has changed the disk's state.
     """
 
-    def __init__(self, settings: NodeSettings, disk: StoreDisk, query: Callable[[], Membership]) -> None:
+    def __init__(
+        self,
+        settings: NodeSettings,
+        disk: StoreDisk,
+        query: Callable[[], Membership],
+        condition: Callable[[], NodeCondition],
+    ) -> None:
+        self._condition = condition
         self._disk = disk
         self._query = query
         self._endpoints = settings.peer_node_endpoints
@@ -78,7 +78,7 @@ class DiskWatch:
             peer: inner_channels.open_channel(endpoint, credentials, _OPTIONS)
             for peer, endpoint in zip(peers, settings.peer_node_endpoints, strict=False)
         }
-        self._delivered = dict.fromkeys(self._channels, DiskReport())
+        self._delivered = dict.fromkeys(self._channels, (DiskReport(), NodeCondition.UNKNOWN))
         self._stopping = threading.Event()
         self.reader = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._workers = WorkerPool(PARTITIONS, "disk-report")
@@ -119,30 +119,35 @@ class DiskWatch:
         self._disk.follow_log()
         disk = self._disk.current
         reports = {peer: disk_rule.report_for(disk, peer) for peer in self._channels}
-        due = {peer: report for peer, report in reports.items() if self._is_due(disk, peer, report)}
-        self._disk.observe_peers(due, self._send(due))
+        condition = self._condition()
+        due = {peer: each for peer, each in reports.items() if self._is_due(disk, peer, each, condition)}
+        self._disk.observe_peers(due, self._send(due, condition))
         disk = self._disk.current
         if disk.needs_consent and not self._stopping.is_set():
             self._disk.apply(disk_rule.MembersResponded(disk.admission, self._query()))
 
-    def _is_due(self, disk: disk_rule.Disk, peer: int, report: DiskReport) -> bool:
+    def _is_due(self, disk: disk_rule.Disk, peer: int, report: DiskReport, condition: NodeCondition) -> bool:
         # A partition keeps everything but the version only for a few seconds.
-        is_repeated = report.lost or report.used_admission > 0
-        return is_repeated or disk_rule.awaits(disk, peer) or report != self._delivered[peer]
+        has_problem = condition not in {NodeCondition.HEALTHY, NodeCondition.UNKNOWN}
+        is_repeated = has_problem or report.lost or report.used_admission > 0
+        return is_repeated or disk_rule.awaits(disk, peer) or (report, condition) != self._delivered[peer]
 
-    def _call(self, peer: int, report: DiskReport) -> node_pb2.GetAdmissionResponse:
+    def _call(self, peer: int, request: node_pb2.GetAdmissionRequest) -> node_pb2.GetAdmissionResponse:
         stub = node_pb2_grpc.NodeServiceStub(self._channels[peer])
-        return stub.GetAdmission(_to_request(report), timeout=_CALL_SECONDS)
+        return stub.GetAdmission(request, timeout=_CALL_SECONDS)
 
-    def _send(self, reports: Mapping[int, DiskReport]) -> dict[int, PeerView]:
-        calls = {peer: self._workers.submit(self._call, peer, report) for peer, report in reports.items()}
+    def _send(self, reports: Mapping[int, DiskReport], condition: NodeCondition) -> dict[int, PeerView]:
+        calls = {
+            peer: self._workers.submit(self._call, peer, _to_request(report, condition))
+            for peer, report in reports.items()
+        }
         views = {}
         for peer, call in calls.items():
             try:
                 response = call.result()
             except (grpc.RpcError, ValueError):  # a closed channel raises ValueError
                 continue
-            self._delivered[peer] = reports[peer]
+            self._delivered[peer] = (reports[peer], condition)
             version = None
             if response.HasField("disk_version"):
                 version = DiskVersion(response.disk_version.admission, response.disk_version.counter)
@@ -150,11 +155,11 @@ class DiskWatch:
         return views
 
 
-def _to_request(report: DiskReport) -> node_pb2.GetAdmissionRequest:
+def _to_request(report: DiskReport, condition: NodeCondition) -> node_pb2.GetAdmissionRequest:
     disk = node_pb2.DiskReport(
         version=node_pb2.DiskVersion(admission=report.version.admission, counter=report.version.counter),
         lost=report.lost,
         used_admission=report.used_admission,
         newest_partition=report.newest_partition,
     )
-    return node_pb2.GetAdmissionRequest(disk=disk)
+    return node_pb2.GetAdmissionRequest(disk=disk, condition=enclave_pb2.NodeCondition.ValueType(condition))

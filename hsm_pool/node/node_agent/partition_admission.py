@@ -5,7 +5,7 @@ accepts no other instructions from them. The agent saves an admission to disk be
 can finish the replacement even after kill -9.
 
 The old data directories are renamed and kept for diagnosis. Only those from the two most recent replacements
-are retained.
+are retained, and the newest ones whose etcd member still has its log.
 """
 
 from __future__ import annotations
@@ -23,16 +23,19 @@ import grpc
 
 from hsm_pool.common import logs
 from hsm_pool.common.files.atomic_write import write_atomically
+from hsm_pool.common.health.node_condition import NodeCondition
 from hsm_pool.common.network import inner_channels
 from hsm_pool.common.settings import NodeSettings
 from hsm_pool.errors import FirmwareRefused
 from hsm_pool.node.etcd import store_disk
 from hsm_pool.node.etcd.disk_rule import Membership
+from hsm_pool.node.etcd.member_log import MemberLog
 from hsm_pool.node.node_agent.exit_notice import incarnation, read_incarnation
 from hsm_pool.node.process_control import ownership
 from hsm_pool.node.process_control.ownership import NodeUsers
 from hsm_pool.partition.firmware.locations import node_directory
 from hsm_pool.partition.firmware.slots import Slots
+from mhsm.enclave.v1 import enclave_pb2
 from mhsm.node.v1 import node_pb2, node_pb2_grpc
 
 _log = logs.ProblemLogger()
@@ -100,7 +103,9 @@ def apply(settings: NodeSettings, admission: Admission, users: NodeUsers | None 
         directory.mkdir(mode=0o700, exist_ok=True)
         if users:
             ownership.claim_directory(directory, users)
-        _remove_older(directory, users)
+    last_copy = _newest_with_log(settings, users)
+    for directory in directories:
+        _remove_older(directory, last_copy, users)
     old = _replaced_path(incarnation_file.parent, admission) / incarnation_file.name
     last = read_incarnation(old)
     highest = max(last, incarnation(settings), admission.incarnation - 1)
@@ -117,14 +122,32 @@ def _replaced_path(directory: Path, admission: Admission) -> Path:
     return directory.with_name(f"{directory.name}.replaced-{admission.number}")
 
 
-def _remove_older(directory: Path, users: NodeUsers | None) -> None:
+def _generations(directory: Path) -> list[int]:
+    numbers = [path.name.rpartition("-")[2] for path in directory.parent.glob(f"{directory.name}.replaced-*")]
+    return sorted(int(number) for number in numbers if number.isdecimal())
+
+
+def _newest_with_log(settings: NodeSettings, users: NodeUsers | None) -> int | None:
+    """Replacements of an empty disk must not displace the last copy from which the keys can be recovered."""
+    if settings.store_member is None:
+        return None
+    store = Path(settings.store_member.data_directory)
+    for number in reversed(_generations(store)):
+        old = store.with_name(f"{store.name}.replaced-{number}")
+        with contextlib.closing(MemberLog(old, users.store_member if users else None)) as log:
+            if log.check(None):
+                return number
+    return None
+
+
+def _remove_older(directory: Path, last_copy: int | None, users: NodeUsers | None) -> None:
     """Delete old copies of a directory left by earlier partition replacements, except the newest ones.
 
     Failures are logged, not raised.
     """
-    numbers = [path.name.rpartition("-")[2] for path in directory.parent.glob(f"{directory.name}.replaced-*")]
-    generations = sorted(int(number) for number in numbers if number.isdecimal())
-    for number in generations[:-_RETAINED_GENERATIONS]:
+    for number in _generations(directory)[:-_RETAINED_GENERATIONS]:
+        if number == last_copy:
+            continue
         old = directory.with_name(f"{directory.name}.replaced-{number}")
         try:
             if users:
@@ -148,6 +171,8 @@ class AdmissionWatch:
 
     An approval works once. A restored disk does not know which ones it has used, so ``query`` must confirm
     that the new etcd member has never started. Otherwise ``on_used`` is called with the approval's number.
+
+    Each poll carries the node's ``condition``, so that a healthy node needs no other calls to stay known.
     """
 
     def __init__(
@@ -156,7 +181,9 @@ class AdmissionWatch:
         known: int,
         query: Callable[[], Membership],
         on_used: Callable[[int], None],
+        condition: Callable[[], NodeCondition] = lambda: NodeCondition.UNKNOWN,
     ) -> None:
+        self._condition = condition
         self._query = query
         self._on_used = on_used
         self._deciding = threading.Lock()
@@ -196,7 +223,11 @@ class AdmissionWatch:
 
     def _run(self, stub: node_pb2_grpc.NodeServiceStub) -> None:
         while not self._stopping.wait(_PAUSE_SECONDS):
-            request = node_pb2.GetAdmissionRequest(known_number=self._known, wait_seconds=_WAIT_SECONDS)
+            request = node_pb2.GetAdmissionRequest(
+                known_number=self._known,
+                wait_seconds=_WAIT_SECONDS,
+                condition=enclave_pb2.NodeCondition.ValueType(self._condition()),
+            )
             with contextlib.suppress(grpc.RpcError, ValueError):  # ValueError: the channel was just closed
                 # A blocking call, because a future would start a thread that polls.
                 reply = stub.GetAdmission(request, timeout=_CALL_SECONDS)

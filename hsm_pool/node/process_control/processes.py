@@ -130,6 +130,24 @@ def with_parent_death_signal(command: Sequence[str], run_as: RunAs | None = None
     return ["setpriv", "--pdeathsig", "KILL", *(run_as.options() if run_as else ()), "--", *command]
 
 
+def output_of(command: Sequence[str], run_as: RunAs | None, timeout_seconds: float) -> str | None:
+    """Run a short-lived command, and return its output without the last newline, or None if it fails."""
+    try:
+        result = subprocess.run(
+            with_parent_death_signal(command, run_as),
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            env=minimal_environment(),
+            timeout=timeout_seconds,
+            text=True,
+            check=True,
+        )
+    except (OSError, ValueError, subprocess.SubprocessError) as error:
+        _log.warning("a helper process failed", kind=type(error).__name__)
+        return None
+    return result.stdout.strip()
+
+
 def bound_to_parent(command: Sequence[str], run_as: RunAs | None = None) -> list[str]:
     """Like :func:`with_parent_death_signal`, but also effective if the parent is killed during the start.
 

@@ -223,7 +223,18 @@ class PartitionCollector:
         yield _gauge(
             "mhsm_audit_failure", "1 while the audit log cannot be written or is not being cosigned.", failure
         )
+        yield self._repairs()
         yield from self._calls()
+
+    def _repairs(self) -> Metric:
+        family = CounterMetricFamily(
+            "mhsm_automatic_repairs",
+            "Automatic replacements of a node that this partition has admitted.",
+            labels=("node",),
+        )
+        for index in range(self._partition.settings.partition_count):
+            family.add_metric((str(index),), self._partition.node_conditions.automatic_repairs[index])
+        return family
 
     def _calls(self) -> Iterator[Metric]:
         running = GaugeMetricFamily("mhsm_calls_running", "Calls in progress.", labels=("kind",))

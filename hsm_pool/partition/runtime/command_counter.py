@@ -11,6 +11,7 @@ expired yet. To keep that window short, a command's expiry time may be at most a
 from __future__ import annotations
 
 import threading
+from contextlib import suppress
 from pathlib import Path
 
 from hsm_pool import limits
@@ -54,5 +55,8 @@ class CommandCounter:
                     "the command is a replay or is out of order: "
                     "a command with this counter or a higher one was already accepted"
                 )
-            write_atomically(self._path, str(counter).encode())
+            # If the directory was deleted, the next process has no counter anyway. This one must still
+            # accept a drain, or it could not be replaced.
+            with suppress(FileNotFoundError):
+                write_atomically(self._path, str(counter).encode())
             self._last = counter

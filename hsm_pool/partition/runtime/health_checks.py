@@ -10,11 +10,13 @@ from pathlib import Path
 from typing import Final, Generic, TypeVar
 
 from hsm_pool.common.health.member_health import MemberHealth
+from hsm_pool.common.health.node_condition import NodeCondition
 from hsm_pool.common.network import probes
 from hsm_pool.common.network.topology import Link, by_node, links_to_other_machines
 from hsm_pool.common.process.threads import WorkerPool
 from hsm_pool.common.settings import PartitionSettings
 from hsm_pool.partition.deadline import boot_time
+from hsm_pool.partition.runtime.node_conditions import NodeConditions
 from hsm_pool.partition.store.etcd_client import EtcdClient
 
 T = TypeVar("T")
@@ -35,6 +37,8 @@ class HealthReport:
     controller_silent_seconds: int
     node_agent_paused: bool
     supervisor_paused: bool
+    healing: int
+    node_conditions: list[NodeCondition]
 
 
 class _Cached(Generic[T]):
@@ -58,7 +62,8 @@ class _Cached(Generic[T]):
 class HealthChecks:
     """Thread-safe. The checks need no keys, and do not wake a sleeping pool."""
 
-    def __init__(self, settings: PartitionSettings, store: EtcdClient) -> None:
+    def __init__(self, settings: PartitionSettings, store: EtcdClient, conditions: NodeConditions) -> None:
+        self._conditions = conditions
         self._settings = settings
         self._store = store
         self._members = _Cached(self._check_members, _MEMBERS_CACHE_SECONDS)
@@ -83,6 +88,8 @@ class HealthChecks:
             controller_silent_seconds=int(boot_time() - self._controller_polled_at),
             node_agent_paused=agent_paused,
             supervisor_paused=supervisor_paused,
+            healing=self._conditions.healing(),
+            node_conditions=[self._conditions.of(index) for index in range(self._settings.partition_count)],
         )
 
     def store_members(self) -> tuple[MemberHealth, ...]:

@@ -20,9 +20,10 @@ from hsm_pool.common.azure.cloud_identity import PURGE_PROTECTION_FILE
 from hsm_pool.common.files import spare_files
 from hsm_pool.common.files.atomic_write import remove_durably
 from hsm_pool.common.health.fault_cause import FaultCause
+from hsm_pool.common.health.node_condition import LocalState
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.common.settings import DISK_COPY_FILE, PartitionSettings
-from hsm_pool.errors import FirmwareRefused, MHSMError, RegionState
+from hsm_pool.errors import Cause, FirmwareRefused, MHSMError, RegionState
 from hsm_pool.partition.attestation.evidence import Attester
 from hsm_pool.partition.attestation.verifier import TrustAnchors, Verifier
 from hsm_pool.partition.audit.record import Operation
@@ -40,6 +41,7 @@ from hsm_pool.partition.runtime.healing import KeyProvider, PeerSilent
 from hsm_pool.partition.runtime.health_checks import HealthChecks
 from hsm_pool.partition.runtime.key_search import KeySearch
 from hsm_pool.partition.runtime.lifecycle import Lifecycle
+from hsm_pool.partition.runtime.node_conditions import NodeConditions
 from hsm_pool.partition.runtime.peer_disks import PeerDisks
 from hsm_pool.partition.runtime.platform_seal import PlatformSeal
 from hsm_pool.partition.runtime.receipt_streams import ReceiptFeed
@@ -83,6 +85,7 @@ class Partition:
         self.settings = settings
         self.state_directory = StateDirectory(Path(settings.data_directory))
         self.peer_disks = PeerDisks(Path(settings.data_directory))
+        self.node_conditions = NodeConditions()
         self.attester = Attester(settings, self.state_directory.incarnation)
         anchors = TrustAnchors.load(
             settings.platform.root_certificate_file, settings.owner.root_certificate_file
@@ -95,7 +98,7 @@ class Partition:
             settings, self.state_directory.incarnation, self.attester, anchors.owner_root, cosign_peer
         )
         self.store = store or EtcdClient(settings.store)
-        self.health = HealthChecks(settings, self.store)
+        self.health = HealthChecks(settings, self.store, self.node_conditions)
         self.key_provider = KeyProvider(self.attester, self.verifier, settings.pool_id)
         self.receipt_feed = ReceiptFeed()
         self.key_generator = KeyGenerator()
@@ -156,6 +159,20 @@ class Partition:
 
     def refusal(self) -> MHSMError:
         return self.lifecycle.status.refusal()
+
+    def local_state(self) -> LocalState:
+        """Tell the node agent whether this partition's own data is intact. It does not wake the pool."""
+        status = self.status
+        # A partition without a state file is quarantined as if it were tampered with, but has no evidence.
+        lacks_state = status.quarantine_cause is FaultCause.TAMPERED and not self.state_directory.has_head()
+        if self.faults.fault or (status.quarantine_cause and not lacks_state):
+            return LocalState.SUSPECT
+        if lacks_state or status.cause is Cause.DISK_IS_EMPTY or self.state_directory.is_deleted():
+            return LocalState.LOST
+        serving = status.holding_keys()
+        if serving and (serving.replica.lease.is_available() or serving.replica.lease.drained):
+            return LocalState.VERIFIED
+        return LocalState.UNVERIFIED
 
     def has_other_region(self) -> bool:
         return spare_files.find(self._region_file) is not None

@@ -170,7 +170,7 @@ def confine_agent(settings: NodeSettings, partition: PartitionSettings) -> HeldF
         writable=[node],
         connect_ports=[
             *_partition_connects_to(partition),
-            *map(_port, settings.peer_node_endpoints),
+            *map(_port, (*settings.peer_node_endpoints, partition.node_endpoint)),
             *map(_port, members),
             *([_port(member.client_url)] if member else []),
         ],

@@ -10,6 +10,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 
 import grpc
@@ -371,6 +372,17 @@ class EtcdClient:
             else:
                 health.append(MemberHealth.UNREACHABLE)
         return health
+
+    def first_member_health(self) -> MemberHealth:
+        """Check only the member on this partition's node. A healthy one costs a single call."""
+        endpoint = self._endpoints[0]
+        with suppress(grpc.RpcError):
+            endpoint.kv.Range(rpc_pb2.RangeRequest(key=self._key(""), keys_only=True), timeout=CALL_SECONDS)
+            return MemberHealth.HEALTHY
+        with suppress(EtcdError):
+            self.member_status(0)
+            return MemberHealth.NO_QUORUM
+        return MemberHealth.UNREACHABLE
 
     def reads(self, number: int) -> bool:
         """Return whether a member responds to a read, which it does not while it is being defragmented."""

@@ -137,6 +137,10 @@ class StateDirectory:
         """
         return bool(os.pread(self._slots, 2 * _SLOT_BYTES, 0).strip(b"\x00"))
 
+    def is_deleted(self) -> bool:
+        """Return whether the open state file was deleted, so that the next process will not find it."""
+        return os.fstat(self._slots).st_nlink == 0
+
     def write_seal(self, sealing_key: SecretBytes, keys: PoolKeys) -> None:
         """Write the pool keys to disk, encrypted under the platform's sealing key."""
         nonce = os.urandom(_NONCE_BYTES)

@@ -99,6 +99,20 @@ def check_the_replacement_behaves_like_any_other(pool: RunningPool, fabric: Fabr
     signs_everywhere(pool, "keys/before")
 
 
+def test_a_replacement_is_rejected_while_a_remaining_member_hangs(pool: RunningPool, fabric: Fabric) -> None:
+    """G5: it would remove one of the last two working members, and stop the pool."""
+    fabric.drain_now(0)
+    try:
+        with pool.paused(2, "store_member"):
+            until(lambda: fabric.status(1).serving_count == 2, 30, "the drain is known")
+            assert fabric.send("Heal", 1, index=0) == "FAILED_PRECONDITION"
+            with pool.client() as client:
+                writes(client, "beside-a-hung-member")
+    finally:
+        fabric.resume(0)
+    pool.await_states(["SERVING"] * 3)
+
+
 def verify(pool: RunningPool, *arguments: str) -> tuple[int, dict[str, Any]]:
     """Verify the audit logs; return the exit code and the report."""
     done = mhsm("audit", "verify", *arguments, "--data-dir", str(pool.directory), "--json", check=False)

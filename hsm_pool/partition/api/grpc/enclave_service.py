@@ -26,6 +26,7 @@ class EnclaveService:
 
     def GetStatus(self, request: enclave_pb2.GetStatusRequest, call: Call) -> enclave_pb2.GetStatusResponse:
         view = self._commands.view()
+        first, second = self._commands.exchange_conditions(request.healing)
         return enclave_pb2.GetStatusResponse(
             state=_state(view.state),
             incarnation=view.incarnation,
@@ -38,6 +39,8 @@ class EnclaveService:
             housekeeper=view.housekeeper,
             replaced=view.replaced,
             healthy=self._is_healthy(),
+            first_peer_condition=enclave_pb2.NodeCondition.ValueType(first),
+            second_peer_condition=enclave_pb2.NodeCondition.ValueType(second),
         )
 
     def Drain(self, request: enclave_pb2.DrainRequest, call: Call) -> enclave_pb2.DrainResponse:
@@ -59,7 +62,7 @@ class EnclaveService:
         return enclave_pb2.RestartResponse(state=_state(state))
 
     def Heal(self, request: enclave_pb2.HealRequest, call: Call) -> enclave_pb2.HealResponse:
-        self._commands.heal(call, _stamp(request), request.index)
+        self._commands.heal(call, _stamp(request), request.index, automatic=request.automatic)
         return enclave_pb2.HealResponse(state=self._state())
 
     def StageFirmware(

@@ -12,6 +12,7 @@ from grpc_health.v1 import health_pb2
 from hsm_pool import limits
 from hsm_pool.common.azure import compat_rules
 from hsm_pool.common.health.disk_reports import DiskReport, DiskVersion
+from hsm_pool.common.health.node_condition import NodeCondition
 from hsm_pool.common.network import inner_channels
 from hsm_pool.common.settings import PartitionSettings
 from hsm_pool.errors import MHSMError, NotFresh, PartitionStarting, PermissionDenied, Unauthenticated
@@ -106,6 +107,8 @@ class PoolService:
             controller_silent_seconds=found.controller_silent_seconds,
             node_agent_paused=found.node_agent_paused,
             supervisor_paused=found.supervisor_paused,
+            healing=enclave_pb2.HealingState.ValueType(found.healing),
+            node_conditions=map(enclave_pb2.NodeCondition.ValueType, found.node_conditions),
         )
         for endpoint, health in found.store_members.items():
             report.store_members.add(endpoint=endpoint, health=health)
@@ -246,12 +249,24 @@ class NodeService:
         response = node_pb2.GetAdmissionResponse()
         if index is None:
             return response
+        if request.check_node and index == self._partition.settings.index:
+            return node_pb2.GetAdmissionResponse(check=self._check_node())
+        if request.HasField("condition"):
+            self._partition.node_conditions.record(index, NodeCondition(request.condition))
         if request.HasField("disk"):
             response = self._record_disk(index, request.disk)
         if admission := self._waits.wait(index, request.known_number, request.wait_seconds):
             response.number = admission.number
             response.incarnation = admission.incarnation
         return response
+
+    def _check_node(self) -> node_pb2.NodeCheck:
+        partition = self._partition
+        check = node_pb2.NodeCheck()
+        if partition.settings.store.member_peer_urls:
+            check.member_health = partition.store.first_member_health()
+        check.local_state = node_pb2.LocalState.ValueType(partition.local_state())
+        return check
 
     def _record_disk(self, index: int, disk: node_pb2.DiskReport) -> node_pb2.GetAdmissionResponse:
         partition = self._partition

@@ -19,6 +19,7 @@ import structlog
 from hsm_pool import limits
 from hsm_pool.common.health.disk_reports import DiskReport
 from hsm_pool.common.health.fault_cause import FaultCause
+from hsm_pool.common.health.node_condition import NodeCondition
 from hsm_pool.errors import FirmwareRefused, InvalidField, Overloaded, PartitionReplaced, PartitionStarting
 from hsm_pool.partition.core.commands import (
     ActivateFirmware,
@@ -123,6 +124,12 @@ class Commands:
             replaced=self._index in replica.peers.half_replaced(),
         )
 
+    def exchange_conditions(self, healing: int) -> list[NodeCondition]:
+        """Record the controller's state of healing, and return the other nodes' conditions in index order."""
+        conditions = self._partition.node_conditions
+        conditions.record_healing(healing)
+        return [conditions.of(index) for index in range(limits.PARTITIONS) if index != self._index]
+
     def drain(self, call: Call, stamp: Stamp) -> None:
         """Take the partition out of service.
 
@@ -166,17 +173,25 @@ class Commands:
         os.kill(os.getpid(), signal.SIGTERM)
         return state
 
-    def heal(self, call: Call, stamp: Stamp, index: int) -> None:
+    def heal(self, call: Call, stamp: Stamp, index: int, *, automatic: bool = False) -> None:
         """Approve the replacement of the failed partition ``index`` by a new partition."""
+        partition = self._partition
         with self._accepted("Heal", stamp):
-            serving = self._partition.serving()
+            serving = partition.serving()
             if index == self._index:
                 raise InvalidField(
                     "index must name another partition: a partition cannot replace itself", field="index"
                 )
-            urls = self._partition.settings.store.member_peer_urls
-            used = self._partition.peer_disks.recent().get(index, DiskReport()).used_admission
-            admit(serving, self._partition.store, urls, index, call.record, call.deadline, used)
+            call.record.details = {"replacedPartition": index}
+            if automatic:
+                call.record.details = {
+                    "replacedPartition": index,
+                    "automaticRepair": partition.node_conditions.of(index).name,
+                }
+            used = partition.peer_disks.recent().get(index, DiskReport()).used_admission
+            admit(serving, partition.store, partition.settings, index, call.record, call.deadline, used)
+            if automatic:
+                partition.node_conditions.automatic_repairs[index] += 1
 
     def stage_firmware(self, call: Call, stamp: Stamp, version: int) -> None:
         """Download and verify a firmware image."""

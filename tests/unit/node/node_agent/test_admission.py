@@ -85,6 +85,16 @@ def test_only_the_newest_two_replaced_directories_are_retained(tmp_path: Path) -
         assert all((tmp_path / name / "member" / "wal" / "0.wal").exists() for name in kept)
 
 
+def test_replacements_of_an_empty_disk_keep_the_last_copy_with_a_log(tmp_path: Path) -> None:
+    settings = node(tmp_path, 1)
+    for number in range(1, 8):
+        if number <= 2:
+            member_logs.create(tmp_path / "store")
+        admission.apply(settings, Admission(number, 4, done=False))
+    kept = {f"{name}.replaced-{number}" for name in ("partition", "store") for number in (2, 6, 7)}
+    assert {path.name for path in tmp_path.glob("*.replaced-*")} == kept
+
+
 @pytest.mark.parametrize("step", range(8))
 def test_an_admission_resumes_after_a_kill_at_any_step(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: int

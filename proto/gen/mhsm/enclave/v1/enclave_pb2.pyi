@@ -144,18 +144,130 @@ If the record is an object's version that a peer can read, the partition keeps s
 """
 Global___FirmwareFailure: _TypeAlias = FirmwareFailure  # noqa: Y015
 
+class _NodeCondition:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _NodeConditionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_NodeCondition.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    NODE_CONDITION_UNSPECIFIED: _NodeCondition.ValueType  # 0
+    """The agent is silent or cannot tell, or the agent or the firmware is of release 1.7 or earlier."""
+    NODE_CONDITION_HEALTHY: _NodeCondition.ValueType  # 1
+    """The node's etcd member works, and the agent has found no problem."""
+    NODE_CONDITION_DATA_LOST: _NodeCondition.ValueType  # 2
+    """The files of the etcd member or of the partition are missing or damaged."""
+    NODE_CONDITION_MEMBER_HUNG: _NodeCondition.ValueType  # 3
+    """The etcd member runs, but has not responded for a minute."""
+    NODE_CONDITION_PARTITION_HUNG: _NodeCondition.ValueType  # 4
+    """The partition runs, but has not responded for a minute."""
+    NODE_CONDITION_MEMBER_DOWN: _NodeCondition.ValueType  # 5
+    """The etcd member does not work, and nothing shows that a replacement would help."""
+    NODE_CONDITION_FAULT_HELD: _NodeCondition.ValueType  # 6
+    """A test or an operator holds a fault on the node."""
+    NODE_CONDITION_NEEDS_OPERATOR: _NodeCondition.ValueType  # 7
+    """There is evidence of tampering, of a rollback or of faulty firmware, or the disk has no room for a repair."""
+
+class NodeCondition(_NodeCondition, metaclass=_NodeConditionEnumTypeWrapper):
+    """What the agent of a node has recently reported about that node. A partition passes this on for the other two
+    nodes, because a node with a problem may have no partition that responds. All eight values are in use, and a
+    ninth would give a response room for a key.
+    """
+
+NODE_CONDITION_UNSPECIFIED: NodeCondition.ValueType  # 0
+"""The agent is silent or cannot tell, or the agent or the firmware is of release 1.7 or earlier."""
+NODE_CONDITION_HEALTHY: NodeCondition.ValueType  # 1
+"""The node's etcd member works, and the agent has found no problem."""
+NODE_CONDITION_DATA_LOST: NodeCondition.ValueType  # 2
+"""The files of the etcd member or of the partition are missing or damaged."""
+NODE_CONDITION_MEMBER_HUNG: NodeCondition.ValueType  # 3
+"""The etcd member runs, but has not responded for a minute."""
+NODE_CONDITION_PARTITION_HUNG: NodeCondition.ValueType  # 4
+"""The partition runs, but has not responded for a minute."""
+NODE_CONDITION_MEMBER_DOWN: NodeCondition.ValueType  # 5
+"""The etcd member does not work, and nothing shows that a replacement would help."""
+NODE_CONDITION_FAULT_HELD: NodeCondition.ValueType  # 6
+"""A test or an operator holds a fault on the node."""
+NODE_CONDITION_NEEDS_OPERATOR: NodeCondition.ValueType  # 7
+"""There is evidence of tampering, of a rollback or of faulty firmware, or the disk has no room for a repair."""
+Global___NodeCondition: _TypeAlias = NodeCondition  # noqa: Y015
+
+class _HealingState:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _HealingStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_HealingState.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    HEALING_STATE_UNSPECIFIED: _HealingState.ValueType  # 0
+    """Automatic healing is off, or the caller is not the running controller."""
+    HEALING_STATE_READY: _HealingState.ValueType  # 1
+    """No node needs a repair."""
+    HEALING_STATE_REPAIRING: _HealingState.ValueType  # 2
+    """The controller is replacing a node."""
+    HEALING_STATE_HALTED: _HealingState.ValueType  # 3
+    """A repair has halted, and waits for an operator."""
+    HEALING_STATE_OTHER_WORK: _HealingState.ValueType  # 4
+    """An operator's restart, patch or replacement is running or has halted."""
+    HEALING_STATE_POOL_NOT_SERVING: _HealingState.ValueType  # 5
+    """No partition serves, for example because the pool is locked or inactive."""
+    HEALING_STATE_FAULT_HELD: _HealingState.ValueType  # 6
+    """A fault is held."""
+    HEALING_STATE_DRAINED: _HealingState.ValueType  # 7
+    """An operator has drained a partition."""
+    HEALING_STATE_SEVERAL_NODES: _HealingState.ValueType  # 8
+    """More than one node is unhealthy."""
+    HEALING_STATE_NO_REPORT: _HealingState.ValueType  # 9
+    """The agent of the unhealthy node has not reported a cause to both other partitions."""
+    HEALING_STATE_NOT_CURABLE: _HealingState.ValueType  # 10
+    """Nothing shows that a replacement would cure the unhealthy node."""
+    HEALING_STATE_NEEDS_OPERATOR: _HealingState.ValueType  # 11
+    """The unhealthy node has the condition NEEDS_OPERATOR, or hangs with unconfirmed firmware."""
+
+class HealingState(_HealingState, metaclass=_HealingStateEnumTypeWrapper):
+    """What automatic healing is doing, or why it starts no repair."""
+
+HEALING_STATE_UNSPECIFIED: HealingState.ValueType  # 0
+"""Automatic healing is off, or the caller is not the running controller."""
+HEALING_STATE_READY: HealingState.ValueType  # 1
+"""No node needs a repair."""
+HEALING_STATE_REPAIRING: HealingState.ValueType  # 2
+"""The controller is replacing a node."""
+HEALING_STATE_HALTED: HealingState.ValueType  # 3
+"""A repair has halted, and waits for an operator."""
+HEALING_STATE_OTHER_WORK: HealingState.ValueType  # 4
+"""An operator's restart, patch or replacement is running or has halted."""
+HEALING_STATE_POOL_NOT_SERVING: HealingState.ValueType  # 5
+"""No partition serves, for example because the pool is locked or inactive."""
+HEALING_STATE_FAULT_HELD: HealingState.ValueType  # 6
+"""A fault is held."""
+HEALING_STATE_DRAINED: HealingState.ValueType  # 7
+"""An operator has drained a partition."""
+HEALING_STATE_SEVERAL_NODES: HealingState.ValueType  # 8
+"""More than one node is unhealthy."""
+HEALING_STATE_NO_REPORT: HealingState.ValueType  # 9
+"""The agent of the unhealthy node has not reported a cause to both other partitions."""
+HEALING_STATE_NOT_CURABLE: HealingState.ValueType  # 10
+"""Nothing shows that a replacement would cure the unhealthy node."""
+HEALING_STATE_NEEDS_OPERATOR: HealingState.ValueType  # 11
+"""The unhealthy node has the condition NEEDS_OPERATOR, or hangs with unconfirmed firmware."""
+Global___HealingState: _TypeAlias = HealingState  # noqa: Y015
+
 @_typing.final
 class GetStatusRequest(_message.Message):
     """Request of GetStatus."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    HEALING_FIELD_NUMBER: _builtins.int
+    healing: Global___HealingState.ValueType
+    """The partition only shows this to operators. Firmware that reports no NodeCondition rejects the field."""
     def __init__(
         self,
+        *,
+        healing: Global___HealingState.ValueType = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["healing", b"healing"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -178,6 +290,8 @@ class GetStatusResponse(_message.Message):
     HEALTHY_FIELD_NUMBER: _builtins.int
     FIRMWARE_CONFIRMED_FIELD_NUMBER: _builtins.int
     FIRMWARE_FAILURE_FIELD_NUMBER: _builtins.int
+    FIRST_PEER_CONDITION_FIELD_NUMBER: _builtins.int
+    SECOND_PEER_CONDITION_FIELD_NUMBER: _builtins.int
     state: Global___PartitionState.ValueType
     """State."""
     fresh: _builtins.bool
@@ -200,6 +314,10 @@ class GetStatusResponse(_message.Message):
     """Whether the running firmware has served long enough to be kept. Older firmware does not set this field."""
     firmware_failure: Global___FirmwareFailure.ValueType
     """Why the latest firmware update failed."""
+    first_peer_condition: Global___NodeCondition.ValueType
+    """The condition of the other node that has the lower index."""
+    second_peer_condition: Global___NodeCondition.ValueType
+    """The condition of the other node that has the higher index."""
     def __init__(
         self,
         *,
@@ -214,10 +332,12 @@ class GetStatusResponse(_message.Message):
         healthy: _builtins.bool | None = ...,
         firmware_confirmed: _builtins.bool | None = ...,
         firmware_failure: Global___FirmwareFailure.ValueType = ...,
+        first_peer_condition: Global___NodeCondition.ValueType = ...,
+        second_peer_condition: Global___NodeCondition.ValueType = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_firmware_confirmed", b"_firmware_confirmed", "_healthy", b"_healthy", "firmware_confirmed", b"firmware_confirmed", "healthy", b"healthy"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_firmware_confirmed", b"_firmware_confirmed", "_healthy", b"_healthy", "applied_sequence", b"applied_sequence", "firmware_confirmed", b"firmware_confirmed", "firmware_failure", b"firmware_failure", "firmware_version", b"firmware_version", "fresh", b"fresh", "healthy", b"healthy", "housekeeper", b"housekeeper", "incarnation", b"incarnation", "replaced", b"replaced", "serving_count", b"serving_count", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_firmware_confirmed", b"_firmware_confirmed", "_healthy", b"_healthy", "applied_sequence", b"applied_sequence", "firmware_confirmed", b"firmware_confirmed", "firmware_failure", b"firmware_failure", "firmware_version", b"firmware_version", "first_peer_condition", b"first_peer_condition", "fresh", b"fresh", "healthy", b"healthy", "housekeeper", b"housekeeper", "incarnation", b"incarnation", "replaced", b"replaced", "second_peer_condition", b"second_peer_condition", "serving_count", b"serving_count", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__firmware_confirmed: _TypeAlias = _typing.Literal["firmware_confirmed"]  # noqa: Y015
     _WhichOneofArgType__firmware_confirmed: _TypeAlias = _typing.Literal["_firmware_confirmed", b"_firmware_confirmed"]  # noqa: Y015
@@ -431,22 +551,26 @@ class HealRequest(_message.Message):
     COUNTER_FIELD_NUMBER: _builtins.int
     EXPIRES_MS_FIELD_NUMBER: _builtins.int
     INDEX_FIELD_NUMBER: _builtins.int
+    AUTOMATIC_FIELD_NUMBER: _builtins.int
     counter: _builtins.int
     """Must be greater than the counter of every earlier command, 1 to 2^53 - 1, and at most expires_ms."""
     expires_ms: _builtins.int
     """When the command expires, in Unix milliseconds; at most one minute in the future."""
     index: _builtins.int
     """Index of the dead partition, 0 to 2. Must not be the partition that receives the call."""
+    automatic: _builtins.bool
+    """Whether the controller decided on the replacement by itself. It affects only the audit log and a metric."""
     def __init__(
         self,
         *,
         counter: _builtins.int = ...,
         expires_ms: _builtins.int = ...,
         index: _builtins.int = ...,
+        automatic: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["counter", b"counter", "expires_ms", b"expires_ms", "index", b"index"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["automatic", b"automatic", "counter", b"counter", "expires_ms", b"expires_ms", "index", b"index"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -97,7 +97,8 @@ class EnclaveServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Heal(self, request, context):
-        """Admits a new incarnation, on an empty data directory, in place of another, dead partition.
+        """Admits a new incarnation, on an empty data directory, in place of another, dead partition. Rejected
+        unless the partitions and the etcd members of both other nodes work.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

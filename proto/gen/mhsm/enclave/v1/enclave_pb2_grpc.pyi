@@ -51,7 +51,9 @@ class EnclaveServiceStub:
     Restart: _grpc.UnaryUnaryMultiCallable[_enclave_pb2.RestartRequest, _enclave_pb2.RestartResponse]
     """Stops this partition's process, and its node agent restarts it. The partition must be drained."""
     Heal: _grpc.UnaryUnaryMultiCallable[_enclave_pb2.HealRequest, _enclave_pb2.HealResponse]
-    """Admits a new incarnation, on an empty data directory, in place of another, dead partition."""
+    """Admits a new incarnation, on an empty data directory, in place of another, dead partition. Rejected
+    unless the partitions and the etcd members of both other nodes work.
+    """
     StageFirmware: _grpc.UnaryUnaryMultiCallable[_enclave_pb2.StageFirmwareRequest, _enclave_pb2.StageFirmwareResponse]
     """Fetches, verifies and stores a firmware version on this partition."""
     ActivateFirmware: _grpc.UnaryUnaryMultiCallable[_enclave_pb2.ActivateFirmwareRequest, _enclave_pb2.ActivateFirmwareResponse]
@@ -76,7 +78,9 @@ class EnclaveServiceAsyncStub(EnclaveServiceStub):
     Restart: _aio.UnaryUnaryMultiCallable[_enclave_pb2.RestartRequest, _enclave_pb2.RestartResponse]  # type: ignore[assignment]
     """Stops this partition's process, and its node agent restarts it. The partition must be drained."""
     Heal: _aio.UnaryUnaryMultiCallable[_enclave_pb2.HealRequest, _enclave_pb2.HealResponse]  # type: ignore[assignment]
-    """Admits a new incarnation, on an empty data directory, in place of another, dead partition."""
+    """Admits a new incarnation, on an empty data directory, in place of another, dead partition. Rejected
+    unless the partitions and the etcd members of both other nodes work.
+    """
     StageFirmware: _aio.UnaryUnaryMultiCallable[_enclave_pb2.StageFirmwareRequest, _enclave_pb2.StageFirmwareResponse]  # type: ignore[assignment]
     """Fetches, verifies and stores a firmware version on this partition."""
     ActivateFirmware: _aio.UnaryUnaryMultiCallable[_enclave_pb2.ActivateFirmwareRequest, _enclave_pb2.ActivateFirmwareResponse]  # type: ignore[assignment]
@@ -134,7 +138,9 @@ class EnclaveServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _enclave_pb2.HealRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_enclave_pb2.HealResponse, _abc.Awaitable[_enclave_pb2.HealResponse]]:
-        """Admits a new incarnation, on an empty data directory, in place of another, dead partition."""
+        """Admits a new incarnation, on an empty data directory, in place of another, dead partition. Rejected
+        unless the partitions and the etcd members of both other nodes work.
+        """
 
     @_abc_1.abstractmethod
     def StageFirmware(

@@ -5,6 +5,8 @@ Calls from a node agent to a partition."""
 
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from mhsm.enclave.v1 import enclave_pb2 as _enclave_pb2
 import builtins as _builtins
 import sys
 import typing as _typing
@@ -15,6 +17,34 @@ else:
     from typing_extensions import TypeAlias as _TypeAlias, Never as _Never
 
 DESCRIPTOR: _descriptor.FileDescriptor
+
+class _LocalState:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _LocalStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_LocalState.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    LOCAL_STATE_UNSPECIFIED: _LocalState.ValueType  # 0
+    """The partition has not compared its state with the store's, or has no lease."""
+    LOCAL_STATE_VERIFIED: _LocalState.ValueType  # 1
+    """The store matches the partition's state, and the partition serves or is drained."""
+    LOCAL_STATE_LOST: _LocalState.ValueType  # 2
+    """The partition's state file is missing, although the pool has had this partition before."""
+    LOCAL_STATE_SUSPECT: _LocalState.ValueType  # 3
+    """The partition has found evidence of tampering, of a rollback or of faulty firmware."""
+
+class LocalState(_LocalState, metaclass=_LocalStateEnumTypeWrapper):
+    """What a partition knows about its own data."""
+
+LOCAL_STATE_UNSPECIFIED: LocalState.ValueType  # 0
+"""The partition has not compared its state with the store's, or has no lease."""
+LOCAL_STATE_VERIFIED: LocalState.ValueType  # 1
+"""The store matches the partition's state, and the partition serves or is drained."""
+LOCAL_STATE_LOST: LocalState.ValueType  # 2
+"""The partition's state file is missing, although the pool has had this partition before."""
+LOCAL_STATE_SUSPECT: LocalState.ValueType  # 3
+"""The partition has found evidence of tampering, of a rollback or of faulty firmware."""
+Global___LocalState: _TypeAlias = LocalState  # noqa: Y015
 
 @_typing.final
 class NotifyExitRequest(_message.Message):
@@ -64,10 +94,16 @@ class GetAdmissionRequest(_message.Message):
     KNOWN_NUMBER_FIELD_NUMBER: _builtins.int
     WAIT_SECONDS_FIELD_NUMBER: _builtins.int
     DISK_FIELD_NUMBER: _builtins.int
+    CONDITION_FIELD_NUMBER: _builtins.int
+    CHECK_NODE_FIELD_NUMBER: _builtins.int
     known_number: _builtins.int
     """The latest admission that the agent knows of; 0 when there was none."""
     wait_seconds: _builtins.int
     """How long the partition may wait for a later admission before it responds. It may respond earlier."""
+    condition: _enclave_pb2.NodeCondition.ValueType
+    """The node's condition. Firmware of 1.7 and earlier ignores it."""
+    check_node: _builtins.bool
+    """Asks the agent's own partition to set only `check` in the response. Firmware of 1.7 and earlier ignores it."""
     @_builtins.property
     def disk(self) -> Global___DiskReport:
         """The state of the node's disk. Firmware of 1.4 and earlier ignores it."""
@@ -78,14 +114,44 @@ class GetAdmissionRequest(_message.Message):
         known_number: _builtins.int = ...,
         wait_seconds: _builtins.int = ...,
         disk: Global___DiskReport | None = ...,
+        condition: _enclave_pb2.NodeCondition.ValueType | None = ...,
+        check_node: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["disk", b"disk"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_condition", b"_condition", "condition", b"condition", "disk", b"disk"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["disk", b"disk", "known_number", b"known_number", "wait_seconds", b"wait_seconds"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_condition", b"_condition", "check_node", b"check_node", "condition", b"condition", "disk", b"disk", "known_number", b"known_number", "wait_seconds", b"wait_seconds"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__condition: _TypeAlias = _typing.Literal["condition"]  # noqa: Y015
+    _WhichOneofArgType__condition: _TypeAlias = _typing.Literal["_condition", b"_condition"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__condition) -> _WhichOneofReturnType__condition | None: ...
+
+Global___GetAdmissionRequest: _TypeAlias = GetAdmissionRequest  # noqa: Y015
+
+@_typing.final
+class NodeCheck(_message.Message):
+    """A partition's check of its own node."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LOCAL_STATE_FIELD_NUMBER: _builtins.int
+    MEMBER_HEALTH_FIELD_NUMBER: _builtins.int
+    local_state: Global___LocalState.ValueType
+    """The state of the partition's data."""
+    member_health: _builtins.str
+    """The health of the node's etcd member, as in mhsm.pool.v1.HealthReport; empty for an external cluster."""
+    def __init__(
+        self,
+        *,
+        local_state: Global___LocalState.ValueType = ...,
+        member_health: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["local_state", b"local_state", "member_health", b"member_health"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-Global___GetAdmissionRequest: _TypeAlias = GetAdmissionRequest  # noqa: Y015
+Global___NodeCheck: _TypeAlias = NodeCheck  # noqa: Y015
 
 @_typing.final
 class DiskVersion(_message.Message):
@@ -161,6 +227,7 @@ class GetAdmissionResponse(_message.Message):
     INCARNATION_FIELD_NUMBER: _builtins.int
     DISK_VERSION_FIELD_NUMBER: _builtins.int
     POOL_IS_NEW_FIELD_NUMBER: _builtins.int
+    CHECK_FIELD_NUMBER: _builtins.int
     number: _builtins.int
     """Counts the admissions of this partition; 0 when there was none."""
     incarnation: _builtins.int
@@ -171,6 +238,10 @@ class GetAdmissionResponse(_message.Message):
     def disk_version(self) -> Global___DiskVersion:
         """The highest version that the agent has reported. Set only in response to a report."""
 
+    @_builtins.property
+    def check(self) -> Global___NodeCheck:
+        """Set only in response to check_node."""
+
     def __init__(
         self,
         *,
@@ -178,10 +249,11 @@ class GetAdmissionResponse(_message.Message):
         incarnation: _builtins.int = ...,
         disk_version: Global___DiskVersion | None = ...,
         pool_is_new: _builtins.bool = ...,
+        check: Global___NodeCheck | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["disk_version", b"disk_version"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["check", b"check", "disk_version", b"disk_version"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["disk_version", b"disk_version", "incarnation", b"incarnation", "number", b"number", "pool_is_new", b"pool_is_new"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["check", b"check", "disk_version", b"disk_version", "incarnation", b"incarnation", "number", b"number", "pool_is_new", b"pool_is_new"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

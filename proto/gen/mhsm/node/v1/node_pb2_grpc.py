@@ -41,7 +41,8 @@ class NodeServiceServicer(object):
 
     def GetAdmission(self, request, context):
         """Returns whether a replacement for the agent's partition was admitted. If so, the agent moves the old data
-        directories aside and starts the partition with empty ones. The request can also report the node's disk.
+        directories aside and starts the partition with empty ones. The request can also report the node's disk
+        and condition, or ask the agent's own partition to check the node.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -39,7 +39,8 @@ class NodeServiceStub:
     """
     GetAdmission: _grpc.UnaryUnaryMultiCallable[_node_pb2.GetAdmissionRequest, _node_pb2.GetAdmissionResponse]
     """Returns whether a replacement for the agent's partition was admitted. If so, the agent moves the old data
-    directories aside and starts the partition with empty ones. The request can also report the node's disk.
+    directories aside and starts the partition with empty ones. The request can also report the node's disk
+    and condition, or ask the agent's own partition to check the node.
     """
 
 @_typing.type_check_only
@@ -53,7 +54,8 @@ class NodeServiceAsyncStub(NodeServiceStub):
     """
     GetAdmission: _aio.UnaryUnaryMultiCallable[_node_pb2.GetAdmissionRequest, _node_pb2.GetAdmissionResponse]  # type: ignore[assignment]
     """Returns whether a replacement for the agent's partition was admitted. If so, the agent moves the old data
-    directories aside and starts the partition with empty ones. The request can also report the node's disk.
+    directories aside and starts the partition with empty ones. The request can also report the node's disk
+    and condition, or ask the agent's own partition to check the node.
     """
 
 class NodeServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -76,7 +78,8 @@ class NodeServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_node_pb2.GetAdmissionResponse, _abc.Awaitable[_node_pb2.GetAdmissionResponse]]:
         """Returns whether a replacement for the agent's partition was admitted. If so, the agent moves the old data
-        directories aside and starts the partition with empty ones. The request can also report the node's disk.
+        directories aside and starts the partition with empty ones. The request can also report the node's disk
+        and condition, or ask the agent's own partition to check the node.
         """
 
 def add_NodeServiceServicer_to_server(servicer: NodeServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

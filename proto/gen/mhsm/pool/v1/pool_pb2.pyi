@@ -225,6 +225,8 @@ class HealthReport(_message.Message):
     CONTROLLER_SILENT_SECONDS_FIELD_NUMBER: _builtins.int
     NODE_AGENT_PAUSED_FIELD_NUMBER: _builtins.int
     SUPERVISOR_PAUSED_FIELD_NUMBER: _builtins.int
+    HEALING_FIELD_NUMBER: _builtins.int
+    NODE_CONDITIONS_FIELD_NUMBER: _builtins.int
     external_store: _builtins.bool
     """Whether the pool uses an external etcd cluster."""
     controller_silent_seconds: _builtins.int
@@ -233,6 +235,8 @@ class HealthReport(_message.Message):
     """Whether this partition's node agent is paused by a signal."""
     supervisor_paused: _builtins.bool
     """Whether the supervisor of this partition's machine is paused by a signal."""
+    healing: _enclave_pb2.HealingState.ValueType
+    """What the fabric controller last said about automatic healing; unspecified if that is off."""
     @_builtins.property
     def store_members(self) -> _containers.RepeatedCompositeFieldContainer[Global___HealthReport.StoreMember]:
         """The member of each node, by index, or the endpoints of an external cluster."""
@@ -240,6 +244,10 @@ class HealthReport(_message.Message):
     @_builtins.property
     def failed_links(self) -> _containers.RepeatedCompositeFieldContainer[Global___HealthReport.FailedLink]:
         """Always empty for a pool on one machine."""
+
+    @_builtins.property
+    def node_conditions(self) -> _containers.RepeatedScalarFieldContainer[_enclave_pb2.NodeCondition.ValueType]:
+        """The condition of each node, by index. That of this partition's own node is unspecified."""
 
     def __init__(
         self,
@@ -250,10 +258,12 @@ class HealthReport(_message.Message):
         controller_silent_seconds: _builtins.int = ...,
         node_agent_paused: _builtins.bool = ...,
         supervisor_paused: _builtins.bool = ...,
+        healing: _enclave_pb2.HealingState.ValueType = ...,
+        node_conditions: _abc.Iterable[_enclave_pb2.NodeCondition.ValueType] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["controller_silent_seconds", b"controller_silent_seconds", "external_store", b"external_store", "failed_links", b"failed_links", "node_agent_paused", b"node_agent_paused", "store_members", b"store_members", "supervisor_paused", b"supervisor_paused"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["controller_silent_seconds", b"controller_silent_seconds", "external_store", b"external_store", "failed_links", b"failed_links", "healing", b"healing", "node_agent_paused", b"node_agent_paused", "node_conditions", b"node_conditions", "store_members", b"store_members", "supervisor_paused", b"supervisor_paused"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -12,11 +12,13 @@ from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from hsm_pool import errors
 from hsm_pool.common.health.disk_reports import DiskReport
+from hsm_pool.common.health.member_health import MemberHealth
 from hsm_pool.partition.api.grpc import plane_services
 from hsm_pool.partition.api.grpc.enclave_service import EnclaveService
 from hsm_pool.partition.api.grpc.plane_services import NodeService, PeerService
@@ -26,6 +28,7 @@ from hsm_pool.partition.core.model import POOL, Admission, PoolRecord
 from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.firmware.failures import Failure
 from hsm_pool.partition.runtime.command_counter import CommandCounter
+from hsm_pool.partition.runtime.node_conditions import NodeConditions
 from hsm_pool.partition.runtime.status import PartitionState
 from hsm_pool.partition.services.admin import controller
 from hsm_pool.partition.services.pipeline.authorization import Caller
@@ -86,6 +89,7 @@ class Partition:
         self.firmware = SimpleNamespace(
             refresh=lambda: None, note_restart=lambda: None, confirmed=True, failure=Failure.UNSPECIFIED
         )
+        self.node_conditions = NodeConditions()
         self.peer_disks = SimpleNamespace(recent=dict)
         self.health = SimpleNamespace(record_controller_poll=lambda: None)
         self.faults = SimpleNamespace(fault=None)
@@ -184,6 +188,34 @@ def test_a_replacement_that_lost_its_disk_before_it_was_seen_gets_a_new_admissio
     command = replace(partition.submitted[0], serving=frozenset({0, 2}))
     partition.core.apply(membership.apply(command, partition.core))
     assert partition.core.pool().admissions[1].number == number
+
+
+@pytest.mark.parametrize("failed", range(3))
+@pytest.mark.parametrize("health", [MemberHealth.NO_QUORUM, MemberHealth.UNREACHABLE])
+@pytest.mark.parametrize("fails_after_commit", [False, True])
+def test_a_replacement_needs_both_remaining_etcd_members(commands, failed, health, fails_after_commit):
+    """G5: two partitions can serve through the member that the replacement would remove."""
+    partition = commands.partition
+    partition.settings.store.member_peer_urls = ("a", "b", "c")
+    partition.core.apply({POOL: PoolRecord(admissions={1: Admission(1, 4, 0)})})
+    faulty = [health if node == failed else MemberHealth.HEALTHY for node in range(3)]
+    first = [MemberHealth.HEALTHY] * 3 if fails_after_commit else faulty
+    partition.store = Mock(members=dict, member_health=Mock(side_effect=[first, faulty]))
+    if failed == 1:
+        commands.send("Heal", index=1)
+        partition.store.replace_member.assert_called_once()
+        return
+    with pytest.raises(errors.CommitUnknown if fails_after_commit else errors.FloorOfTwo):
+        commands.send("Heal", index=1)
+    assert len(partition.submitted) == fails_after_commit
+    partition.store.replace_member.assert_not_called()
+
+
+def test_a_partition_whose_directory_was_deleted_accepts_each_command_once(tmp_path):
+    counter = CommandCounter(tmp_path / "deleted")
+    counter.accept(5, 2_000, 1_000)
+    with pytest.raises(errors.CommandStale):
+        counter.accept(5, 2_000, 1_000)
 
 
 def test_one_command_is_obeyed_at_a_time(commands: Commands) -> None:

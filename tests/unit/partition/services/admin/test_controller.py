@@ -8,7 +8,9 @@ from unittest.mock import Mock
 
 import pytest
 
+from hsm_pool.common.health.member_health import MemberHealth
 from hsm_pool.errors import InvalidField, NotActivated, Overloaded, PartitionStarting
+from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.core.commands import DrainPartition
 from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.runtime.command_counter import CommandCounter
@@ -20,7 +22,7 @@ _counters = itertools.count(1)
 
 
 def request():
-    call = SimpleNamespace(record=None, deadline=Deadline.after(30))
+    call = SimpleNamespace(record=Operation("", "fabric"), deadline=Deadline.after(30))
     return call, controller.Stamp(next(_counters), wall_time_ms() + 30_000)
 
 
@@ -67,7 +69,7 @@ def test_a_partition_cannot_be_resumed_while_it_shuts_down(partition, commands):
 
 def test_a_partition_never_approves_its_own_replacement(partition, commands):
     """The core does not prevent this if the partition's lease had lapsed when it listed those that serve."""
-    partition.store = Mock(members=dict)
+    partition.store = Mock(members=dict, member_health=lambda: [MemberHealth.HEALTHY] * 3)
     partition.peer_disks = SimpleNamespace(recent=dict)
     partition.replica.peers.await_serving = lambda: frozenset({1, 2})
     with pytest.raises(InvalidField):

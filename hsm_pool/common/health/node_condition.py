@@ -1,0 +1,35 @@
+"""What a node agent finds out about its own node, and reports to the other partitions."""
+
+from __future__ import annotations
+
+from enum import IntEnum
+
+
+class NodeCondition(IntEnum):
+    """The values are those of mhsm.enclave.v1.NodeCondition, which describes them."""
+
+    UNKNOWN = 0
+    HEALTHY = 1
+    DATA_LOST = 2
+    MEMBER_HUNG = 3
+    PARTITION_HUNG = 4
+    MEMBER_DOWN = 5
+    FAULT_HELD = 6
+    NEEDS_OPERATOR = 7
+
+    @classmethod
+    def _missing_(cls, _value: object) -> NodeCondition:
+        return cls.UNKNOWN  # from a later release
+
+
+class LocalState(IntEnum):
+    """The values are those of mhsm.node.v1.LocalState, which describes them."""
+
+    UNVERIFIED = 0
+    VERIFIED = 1
+    LOST = 2
+    SUSPECT = 3
+
+    @classmethod
+    def _missing_(cls, _value: object) -> LocalState:
+        return cls.UNVERIFIED  # from later firmware
