@@ -103,12 +103,12 @@ def _render(document: dict[str, Any], snapshot: PoolSnapshot, work: Work, now_ms
     from rich.table import Table
     from rich.text import Text
 
-    from fabric_controller.report import state_cell, work_line
+    from fabric_controller.report import condition_cell, state_cell, work_line
 
     count = len(snapshot.partitions)
     title = Text(f"pool {document['pool_id']}: {snapshot.serving_count} of {count} serving")
     table = Table(title=title, title_justify="left")
-    for heading in ("partition", "state", "serving", "firmware", "applied", "start"):
+    for heading in ("partition", "state", "serving", "firmware", "applied", "start", "node"):
         table.add_column(heading, no_wrap=True)
     for view in snapshot.partitions:
         cells = ("-",) * 4
@@ -122,7 +122,8 @@ def _render(document: dict[str, Any], snapshot: PoolSnapshot, work: Work, now_ms
                 str(view.status.applied_sequence),
                 str(view.status.incarnation),
             )
-        table.add_row(str(view.index), state_cell(view, snapshot, work), *cells)
+        condition = condition_cell(snapshot.condition(view.index))
+        table.add_row(str(view.index), state_cell(view, snapshot, work), *cells, condition)
     Console(width=None if sys.stdout.isatty() else WIDTH_OF_NO_TERMINAL).print(table)
     for view in snapshot.partitions:
         if view.failure is not None:
@@ -136,6 +137,8 @@ def _render(document: dict[str, Any], snapshot: PoolSnapshot, work: Work, now_ms
             echo(f"controller: user {controller['user_id']}, hardened with {measures}")
         else:
             echo(f"controller: not running or hung (last seen {controller['last_seen']})")
+    if document["auto_heal"]:
+        echo(f"automatic healing: {document['auto_heal']['reason']}")
     line = work_line(snapshot, work, now_ms)
     if line:
         echo(line)
@@ -154,7 +157,7 @@ def status(settings: FabricSettings, *, watch: bool, as_json: bool) -> None:
     """
     from fabric_controller.controller import running_controller, status_document
     from fabric_controller.observe import initial_snapshot
-    from fabric_controller.report import damaged_document, suggestions, work_document
+    from fabric_controller.report import damaged_document, healing_document, suggestions, work_document
 
     snapshot = initial_snapshot(settings.indexes)
     work = Work()
@@ -174,6 +177,8 @@ def status(settings: FabricSettings, *, watch: bool, as_json: bool) -> None:
                 )
                 document = status_document(settings.pool_id, snapshot, work_status)
                 document["controller"] = running_controller(Path(settings.data_directory))
+                is_healing = journal is not None and settings.auto_heals()
+                document["auto_heal"] = healing_document(snapshot, work) if is_healing else None
                 if as_json:
                     click.echo(json.dumps(document))
                 else:

@@ -22,6 +22,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
 
+from fabric_controller import healing
 from fabric_controller.enclave_client import EnclaveClient, EnclaveError
 from fabric_controller.hardening import harden, in_force
 from fabric_controller.issuing import issue
@@ -29,10 +30,10 @@ from fabric_controller.journal import Journal, JournalLocked
 from fabric_controller.json_log import JsonLog
 from fabric_controller.observe import PoolSnapshot, as_document, initial_snapshot, observe
 from fabric_controller.own_files import open_own_file
-from fabric_controller.planner import Act, Done, Halt, new_failures, plan
+from fabric_controller.planner import Act, Done, Halt, Withdraw, new_failures, plan
 from fabric_controller.report import work_document
 from fabric_controller.settings import FabricSettings
-from fabric_controller.work import Issuer, Work, failure_entry
+from fabric_controller.work import Issuer, Work, failure_entry, goal_entry
 
 POLL_SECONDS: Final = 1.0
 
@@ -208,20 +209,30 @@ class StatusFile:
 
 
 def take_step(
-    journal: Journal, client: EnclaveClient, snapshot: PoolSnapshot, counter: int, logger: JsonLog
+    journal: Journal,
+    client: EnclaveClient,
+    snapshot: PoolSnapshot,
+    counter: int,
+    logger: JsonLog,
+    *,
+    auto_heal: bool = False,
 ) -> bool:
     """Take the next step of the current restart, patch or replacement; return whether one was taken.
 
     The journal stays locked from choosing the step until its result is recorded, so an operator cannot send a
     command in between. ``counter`` is the sequence number of the last command that was sent before the pool's
     state was captured in ``snapshot``. If the journal has a newer command, the snapshot is out of date and no
-    step is taken.
+    step is taken. With ``auto_heal``, the step can be to begin a repair.
     """
     with journal.exclusive(_JOURNAL_SECONDS) as work:
         if work.counter != counter:
             return False
         for image in new_failures(snapshot, work):
             journal.append(failure_entry(image))
+        if auto_heal and (repair := healing.assess(snapshot, work).start):
+            journal.append(goal_entry(repair))
+            logger.warning("automatic repair", partition=repair.partition, cause=repair.cause)
+            return True
         decision = plan(snapshot, work, time.time_ns() // 1_000_000)
         match decision:
             case Act(verb, partition, argument):
@@ -237,6 +248,9 @@ def take_step(
             case Done():
                 journal.append({"kind": "done"})
                 logger.info("done")
+            case Withdraw(reason):
+                journal.append({"kind": "abandon", "by": Issuer.CONTROLLER.value, "reason": reason})
+                logger.info("withdrawn", reason=reason)
             case _:
                 return False
     return True
@@ -259,9 +273,10 @@ def run(
     """
     status_file = StatusFile(settings, logger)
     snapshot = initial_snapshot(settings.indexes)
+    verdict = None
     while not stop.is_set():
         counter = journal.refresh().counter
-        snapshot, changes = observe(snapshot, client.get_status_of_all())
+        snapshot, changes = observe(snapshot, client.get_status_of_all(verdict.state if verdict else None))
         for change in changes:
             logger.info(
                 "changed",
@@ -272,12 +287,14 @@ def run(
             )
         work = journal.refresh()
         status_file.update(snapshot, work, time.monotonic())
-        if work.goal is not None or new_failures(snapshot, work):
+        verdict = healing.assess(snapshot, work) if settings.auto_heals() else None
+        starts_repair = verdict is not None and verdict.start is not None
+        if work.goal is not None or starts_repair or new_failures(snapshot, work):
             try:
-                take_step(journal, client, snapshot, counter, logger)
+                take_step(journal, client, snapshot, counter, logger, auto_heal=starts_repair)
             except JournalLocked:  # an operator's command, possibly hung, has the lock: retry next round
                 logger.warning("the journal is held")
-        stop.wait(WORK_SECONDS if work.running else POLL_SECONDS)
+        stop.wait(WORK_SECONDS if work.running or starts_repair else POLL_SECONDS)
 
 
 def serve(settings: FabricSettings) -> None:

@@ -13,13 +13,14 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, Self
 
 import grpc
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
-from fabric_controller.observe import Failure, Observation, State, Status
+from fabric_controller.observe import Condition, Failure, Observation, State, Status
 from fabric_controller.settings import FabricSettings
 from fabric_controller.work import FIRMWARE_VERSION_MAX, INCARNATION_MAX, OUTCOME_UNKNOWN_CODES, Verb
 from mhsm.enclave.v1 import enclave_pb2, enclave_pb2_grpc
@@ -44,6 +45,8 @@ _FIRMWARE_FAILURES: Final = {
     if number != enclave_pb2.FIRMWARE_FAILURE_UNSPECIFIED
 }
 """Other numbers are dropped like unknown fields, because a patch can install firmware that has more."""
+
+_CONDITIONS: Final = {enclave_pb2.NodeCondition.Value(f"NODE_CONDITION_{each}"): each for each in Condition}
 
 _CHANNEL_OPTIONS: Final = (
     ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
@@ -121,6 +124,8 @@ class EnclaveClient:
         # Use blocking calls in our own threads rather than gRPC futures. gRPC runs those on a daemon thread,
         # which can be killed at interpreter exit while holding a lock that shutdown needs.
         self._threads = ThreadPoolExecutor(len(self._channels))
+        self._knows_healing = dict.fromkeys(self._channels, False)
+        """Whether each partition accepts the state of healing. Firmware of 1.7 and earlier does not."""
 
     def __enter__(self) -> Self:
         return self
@@ -134,19 +139,29 @@ class EnclaveClient:
             channel.close()
         self._threads.shutdown()
 
-    def get_status_of_all(self) -> dict[int, Observation]:
-        """Poll all partitions concurrently, within one deadline. Errors are returned as Failure values."""
-        # All calls are started before the first is waited for: three silent partitions cost 2 s, not 6.
-        return dict(zip(self._stubs, self._threads.map(self._observe, self._stubs), strict=True))
+    def get_status_of_all(self, healing: str | None = None) -> dict[int, Observation]:
+        """Poll all partitions concurrently, within one deadline. Errors are returned as Failure values.
 
-    def _observe(self, index: int) -> Observation:
+        ``healing`` names a HealingState, which the partitions show to operators on every machine.
+        """
+        observe = partial(self._observe, healing)
+        # All calls are started before the first is waited for: three silent partitions cost 2 s, not 6.
+        return dict(zip(self._stubs, self._threads.map(observe, self._stubs), strict=True))
+
+    def _observe(self, healing: str | None, index: int) -> Observation:
         deadline = time.monotonic() + CALL_SECONDS
+        request = enclave_pb2.GetStatusRequest()
+        if healing and self._knows_healing[index]:
+            request.healing = enclave_pb2.HealingState.Value(f"HEALING_STATE_{healing}")
         try:
-            reply = _reply(self._stubs[index].GetStatus, enclave_pb2.GetStatusRequest(), CALL_SECONDS)
+            reply = _reply(self._stubs[index].GetStatus, request, CALL_SECONDS)
             healthy = reply.healthy if reply.HasField("healthy") else self._check_health(index, deadline)
-            return self._status(reply, healthy=healthy)
+            status = self._status(reply, index, healthy=healthy)
         except EnclaveError as error:
+            self._knows_healing[index] = False  # it may be restarting with other firmware
             return Failure(error.code)
+        self._knows_healing[index] |= bool(status.conditions)
+        return status
 
     def _check_health(self, index: int, deadline: float) -> bool:
         """Return whether a partition passes a gRPC health check.
@@ -161,7 +176,14 @@ class EnclaveClient:
         return bool(reply.status == health_pb2.HealthCheckResponse.SERVING)
 
     def command(
-        self, verb: Verb, index: int, counter: int, expires_ms: int, argument: int | None = None
+        self,
+        verb: Verb,
+        index: int,
+        counter: int,
+        expires_ms: int,
+        argument: int | None = None,
+        *,
+        automatic: bool = False,
     ) -> State:
         """Send a command to a partition and return its state afterwards.
 
@@ -172,6 +194,7 @@ class EnclaveClient:
             expires_ms: When the command expires, in Unix milliseconds.
             argument: For HEAL, the index of the partition to replace. For STAGE and ACTIVATE, the firmware
                 version.
+            automatic: For HEAL, whether the replacement is an automatic repair.
 
         Raises:
             EnclaveError: The partition did not respond or rejected the command. The code is
@@ -198,7 +221,7 @@ class EnclaveClient:
                 request = enclave_pb2.RestartRequest(**stamp)
             case Verb.HEAL:
                 method = stub.Heal
-                request = enclave_pb2.HealRequest(**stamp, index=number)
+                request = enclave_pb2.HealRequest(**stamp, index=number, automatic=automatic)
             case Verb.STAGE:
                 method = stub.StageFirmware
                 request = enclave_pb2.StageFirmwareRequest(**stamp, version=number)
@@ -207,12 +230,14 @@ class EnclaveClient:
                 request = enclave_pb2.ActivateFirmwareRequest(**stamp, version=number)
         return _state(_reply(method, request, COMMAND_SECONDS).state)
 
-    def _status(self, reply: enclave_pb2.GetStatusResponse, *, healthy: bool) -> Status:
+    def _status(self, reply: enclave_pb2.GetStatusResponse, index: int, *, healthy: bool) -> Status:
         if reply.serving_count > len(self._stubs) or reply.incarnation > INCARNATION_MAX:
             raise EnclaveError(REPLY_REFUSED)
         if reply.firmware_version > FIRMWARE_VERSION_MAX:
             raise EnclaveError(REPLY_REFUSED)
         state = _state(reply.state)
+        peers = (peer for peer in self._stubs if peer != index)
+        numbers = zip(peers, (reply.first_peer_condition, reply.second_peer_condition), strict=False)
         return Status(
             state=State.REPLACED if reply.replaced and state is State.DRAINED else state,
             fresh=reply.fresh,
@@ -224,6 +249,7 @@ class EnclaveClient:
             firmware_version=reply.firmware_version,
             firmware_confirmed=reply.firmware_confirmed if reply.HasField("firmware_confirmed") else None,
             firmware_failure=_FIRMWARE_FAILURES.get(reply.firmware_failure),
+            conditions={peer: _CONDITIONS[number] for peer, number in numbers if number in _CONDITIONS},
         )
 
 

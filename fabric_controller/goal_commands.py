@@ -318,10 +318,14 @@ def _submit_goal(
     if dry_run:
         return _print_dry_run(settings, snapshot, goal, document, done, as_json=as_json)
     with open_journal(settings) as journal, journal.exclusive() as work:
-        _require_no_running_goal(work)
+        if repair := _running_repair(work, goal):
+            # The operator takes the repair over. Its replacement may already have been admitted.
+            goal = Replacement(repair.partition, repair.incarnation)
+        else:
+            _require_no_running_goal(work)
         journal.append(goal_entry(goal))
         entries_seen = len(journal.history())
-    if work.goal is not None:
+    if work.goal is not None and not work.running:
         echo(f"the halted {format_goal(work.goal)} is dropped", err=True)
     if no_wait:
         return print_result(
@@ -388,6 +392,14 @@ def _recovery_hints(settings: FabricSettings, snapshot: PoolSnapshot, *, besides
         return "\n".join(recovery_hints(snapshot, journal.work, besides)) or "mhsm-fabric status"
 
 
+def _running_repair(work: Work, goal: Goal) -> Replacement | None:
+    """Return the automatic repair in progress, if it replaces the same partition as ``goal``."""
+    repair = work.repair
+    if work.running and repair and isinstance(goal, Replacement) and goal.partition == repair.partition:
+        return repair
+    return None
+
+
 def _require_no_running_goal(work: Work) -> None:
     from fabric_controller.report import format_goal
 
@@ -439,6 +451,8 @@ def _follow(settings: FabricSettings, entries_seen: int) -> None:
                         )
                     if entry["kind"] == "abandon":
                         fail("an operator has abandoned the work", "mhsm-fabric status", definite=False)
+                    if entry["kind"] == "done":  # an automatic repair may follow at once
+                        return
                 if work.goal is None:
                     return
                 if work.halted is not None:

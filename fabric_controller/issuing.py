@@ -50,8 +50,9 @@ def issue(
     if argument is not None:
         command["argument"] = argument
     journal.append(command)
+    automatic = journal.work.repair is not None
     try:
-        state = client.command(verb, partition, counter, now_ms + VALID_MS, argument)
+        state = client.command(verb, partition, counter, now_ms + VALID_MS, argument, automatic=automatic)
     except EnclaveError as error:
         journal.append({"kind": "result", "counter": counter, "code": error.code})
         raise

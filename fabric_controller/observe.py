@@ -7,7 +7,7 @@ and reports the changes. :mod:`fabric_controller.planner` plans from the result.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Any
 
@@ -32,6 +32,18 @@ class State(StrEnum):
     """
 
 
+class Condition(StrEnum):
+    """The members are those of mhsm.enclave.v1.NodeCondition, without UNSPECIFIED. Worse ones come first."""
+
+    FAULT_HELD = "FAULT_HELD"
+    NEEDS_OPERATOR = "NEEDS_OPERATOR"
+    DATA_LOST = "DATA_LOST"
+    PARTITION_HUNG = "PARTITION_HUNG"
+    MEMBER_HUNG = "MEMBER_HUNG"
+    MEMBER_DOWN = "MEMBER_DOWN"
+    HEALTHY = "HEALTHY"
+
+
 @dataclass(frozen=True, slots=True)
 class Status:
     state: State
@@ -47,6 +59,8 @@ class Status:
     """None if the firmware is too old to report it."""
     firmware_failure: str | None = None
     """The name of an mhsm.enclave.v1.FirmwareFailure, without its prefix."""
+    conditions: Mapping[int, Condition] = field(default_factory=dict)
+    """By index, the other nodes whose agents have recently reported to this partition."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,6 +132,15 @@ class PoolSnapshot:
 
     def view(self, index: int) -> PartitionView:
         return next(view for view in self.partitions if view.index == index)
+
+    def reports_on(self, index: int) -> list[Condition]:
+        """Return a node's condition according to each other partition that responds and knows it."""
+        statuses = (view.status for view in self.partitions if view.status and view.responding)
+        return [status.conditions[index] for status in statuses if index in status.conditions]
+
+    def condition(self, index: int) -> Condition | None:
+        """Return the worst reported condition of a node, or None if it is unknown."""
+        return min(self.reports_on(index), key=list(Condition).index, default=None)
 
     @property
     def serving_count(self) -> int:
@@ -206,6 +229,11 @@ def observe(
         views.append(after)
         changes.extend(_view_changes(before, after))
     snapshot = PoolSnapshot(tuple(views))
+    for view in views:
+        old = previous.condition(view.index)
+        new = snapshot.condition(view.index)
+        if old != new:
+            changes.append(Change(view.index, "node_condition", old, new))
     if snapshot.serving_count != previous.serving_count:
         changes.append(Change(None, "serving_count", previous.serving_count, snapshot.serving_count))
     return snapshot, changes
@@ -229,6 +257,7 @@ def as_document(snapshot: PoolSnapshot) -> dict[str, Any]:
                 "firmware_version": view.status.firmware_version if view.status else None,
                 "firmware_confirmed": view.status.firmware_confirmed if view.status else None,
                 "firmware_failure": view.status.firmware_failure if view.status else None,
+                "node_condition": snapshot.condition(view.index),
             }
             for view in snapshot.partitions
         ],

@@ -10,6 +10,7 @@ enforce this minimum themselves, and the planner also follows these rules:
 * A drained partition is resumed if fewer than two others are serving.
 * A patch drains or switches a partition only after the others have confirmed their firmware.
 * An image that has failed on one partition is not installed on another. This is checked before every step.
+* A partition is replaced only while the etcd members of both other nodes work.
 
 Every command has a retry limit and backoff. Every wait has a timeout, after which the work halts with a
 reason.
@@ -21,10 +22,22 @@ import math
 from dataclasses import dataclass, replace
 from typing import Final
 
-from fabric_controller import canary
-from fabric_controller.observe import PartitionView, PoolSnapshot, State
+from fabric_controller import canary, healing
+from fabric_controller.observe import Condition, PartitionView, PoolSnapshot, State
 from fabric_controller.settings import timeout_factor
-from fabric_controller.work import OK, REFUSED, FailedImage, Goal, Issuer, Replacement, RollOut, Verb, Work
+from fabric_controller.work import (
+    OK,
+    PRECONDITION_FAILED,
+    REFUSED,
+    Attempt,
+    FailedImage,
+    Goal,
+    Issuer,
+    Replacement,
+    RollOut,
+    Verb,
+    Work,
+)
 
 SERVING_MIN: Final = 2
 """Minimum number of partitions that must keep serving while one is drained."""
@@ -44,6 +57,9 @@ BACKOFF_MS: Final = {
 """Initial retry backoff, which doubles with each further attempt."""
 
 STALL_TIMEOUT_MS: Final = round(90_000 * timeout_factor())
+
+_DRAIN_NOTICE_MS: Final = 1_000
+"""Until a drained partition's next lease renewal, its peers count it as serving and reject a replacement."""
 
 UNREPORTED_CONFIRMATION_MS: Final = 20_000
 """How long one start of firmware from release 1.2 or earlier needs, at most, until it is confirmed."""
@@ -69,6 +85,12 @@ _RUNNING_FAULTS: Final = frozenset({"READ_BACK", "UNREADABLE"})
 """The failures that are always about the running image. The partition may still serve."""
 _START_FAULTS: Final = frozenset({"SELF_TEST", "CRASHED", "FAULTY"})
 """The failures for which a node falls back from an image, except a timeout, which a slow machine causes."""
+
+_MEMBER_PROBLEMS: Final = {
+    Condition.DATA_LOST: "has lost data",
+    Condition.MEMBER_HUNG: "has a hung etcd member",
+    Condition.MEMBER_DOWN: "has no working etcd member",
+}
 
 INCARNATIONS_PER_ADMISSION: Final = 2**20
 """The size of each admitted partition's range of incarnations, which is above those it replaces."""
@@ -107,17 +129,28 @@ class Done:
 
 
 @dataclass(frozen=True, slots=True)
+class Withdraw:
+    """The planner's decision to drop an automatic repair that has not replaced anything."""
+
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
 class Idle:
     """The planner's decision to do nothing, because no maintenance was requested or the work has halted."""
 
 
-Decision = Act | Wait | Halt | Done | Idle
+Decision = Act | Wait | Halt | Done | Withdraw | Idle
 
 
 def plan(snapshot: PoolSnapshot, work: Work, now_ms: int) -> Decision:
     """Decide the next step of the current goal. ``now_ms`` is Unix time, as in the journal."""
     if work.goal is None:
         return Idle()
+    if work.repair and work.halted is not None:
+        return _while_repair_is_halted(work.repair, snapshot, work, now_ms)
+    if work.repair:
+        return _plan_repair(work.repair, snapshot, work, now_ms)
     if work.halted is not None:
         return _restore_capacity(work.goal, snapshot, work, now_ms)
     if isinstance(work.goal, Replacement):
@@ -368,6 +401,49 @@ def _next_while_drained(
     return _attempt(Verb.RESTART, view, work, now_ms)
 
 
+def _plan_repair(goal: Replacement, snapshot: PoolSnapshot, work: Work, now_ms: int) -> Decision:
+    """Plan an automatic replacement, which includes the drain that an operator would send first."""
+    view = snapshot.view(goal.partition)
+    if is_admitted(view, goal) or (goal in work.begun and not view.serving):
+        decision = _plan_replacement(goal, snapshot, work, now_ms)
+        if isinstance(decision, Done) and snapshot.condition(view.index) is not Condition.HEALTHY:
+            return _wait(f"the new etcd member of node {view.index} does not work yet", work, now_ms)
+        return decision
+    if obstacle := healing.obstacle(snapshot, view, work):
+        return _withdraw(view, obstacle.reason, work, now_ms)
+    if reason := healing.reason_to_halt(goal, work, now_ms):
+        return Halt(reason)
+    if view.serving:  # through another node's etcd member
+        return _attempt(Verb.DRAIN, view, work, now_ms)
+    last = work.attempts[-1] if work.attempts else None
+    if last and last.verb is Verb.DRAIN and abs(now_ms - work.progress_ms) < _DRAIN_NOTICE_MS:
+        return Wait(f"waiting for the other partitions to notice the drain of partition {view.index}")
+    return _plan_replacement(goal, snapshot, work, now_ms)
+
+
+def _withdraw(view: PartitionView, reason: str, work: Work, now_ms: int) -> Decision:
+    """Undo the repair's drain first, because a drain without a goal would count as an operator's."""
+    if view.index in work.drained:
+        return Withdraw(reason)
+    if view.state_name == State.DRAINED:
+        return _attempt(Verb.RESUME, view, work, now_ms)
+    if _sent(Verb.DRAIN, view, work) and not view.serving:
+        return _wait(f"partition {view.index} was drained, and is now {view.condition}", work, now_ms)
+    return Withdraw(reason)
+
+
+def _while_repair_is_halted(goal: Replacement, snapshot: PoolSnapshot, work: Work, now_ms: int) -> Decision:
+    """Keep the partition in service if possible. A goal that is no longer needed must not block repairs."""
+    view = snapshot.view(goal.partition)
+    if healing.is_healthy(snapshot, view):
+        return Done() if is_admitted(view, goal) else Withdraw(f"node {view.index} is healthy again")
+    is_own_drain = view.state_name == State.DRAINED and view.index not in work.drained
+    if is_own_drain and work.halted_by is Issuer.CONTROLLER:
+        decision = _attempt(Verb.RESUME, view, work, now_ms)
+        return decision if isinstance(decision, Act) else Idle()
+    return Idle()
+
+
 def _plan_replacement(goal: Replacement, snapshot: PoolSnapshot, work: Work, now_ms: int) -> Decision:
     dead = snapshot.view(goal.partition)
     if is_finished(dead, goal, work):
@@ -383,19 +459,30 @@ def _plan_replacement(goal: Replacement, snapshot: PoolSnapshot, work: Work, now
         reason = f"a new partition {dead.index} was admitted and does not serve yet: {dead.condition}"
         return _wait(reason, work, now_ms)
     helpers = [view.index for view in snapshot.partitions if view.serving and view.index != dead.index]
-    if len(helpers) < SERVING_MIN:
-        return _wait(
-            f"partition {dead.index} cannot be replaced while {capacity_blocker(snapshot, dead.index)}",
-            work,
-            now_ms,
-        )
+    if blocker := capacity_blocker(snapshot, dead.index) or _member_blocker(snapshot, dead.index, sent):
+        return _wait(f"partition {dead.index} cannot be replaced while {blocker}", work, now_ms)
     # The peer that was asked may have caused the failure, so use a different peer for each attempt.
     helper = helpers[len(sent) % len(helpers)]
     if sent and abs(now_ms - sent[-1].time_ms) < BACKOFF_MS[Verb.HEAL] * 2 ** (len(sent) - 1):
         return Wait(f"waiting for the requested replacement of partition {dead.index}")
     if len(sent) >= ATTEMPTS_MAX:
-        return Halt(f"partition {dead.index} was not replaced ({sent[-1].code or 'no answer'})")
+        reason = f"partition {dead.index} was not replaced ({sent[-1].code or 'no answer'})"
+        if sent[-1].code == PRECONDITION_FAILED:
+            reason += f"; the audit log of partition {sent[-1].partition} has the reason"
+        return Halt(reason)
     return Act(Verb.HEAL, helper, dead.index)
+
+
+def _member_blocker(snapshot: PoolSnapshot, index: int, sent: list[Attempt]) -> str:
+    """Return why the partitions would reject a replacement although two others serve, or ""."""
+    was_rejected = bool(sent) and sent[-1].code == PRECONDITION_FAILED
+    for view in snapshot.partitions:
+        condition = snapshot.condition(view.index)
+        if condition is Condition.DATA_LOST and not was_rejected:
+            continue  # its member may still work, and the replacement may be the last chance to copy its data
+        if view.index != index and condition in _MEMBER_PROBLEMS:
+            return f"node {view.index} {_MEMBER_PROBLEMS[condition]}"
+    return ""
 
 
 def is_admitted(view: PartitionView, goal: Replacement) -> bool:

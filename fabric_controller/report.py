@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
-from fabric_controller import canary
+from fabric_controller import canary, healing
 from fabric_controller.forecast import format_command
-from fabric_controller.observe import PartitionView, PoolSnapshot, State
+from fabric_controller.observe import Condition, PartitionView, PoolSnapshot, State
 from fabric_controller.planner import (
     SERVING_MIN,
     Act,
@@ -70,7 +70,7 @@ def goal_name(goal: Goal | None) -> str | None:
 def format_goal(goal: Goal) -> str:
     """Describe a restart, patch or replacement in a few words, such as "patch to version 3"."""
     if isinstance(goal, Replacement):
-        return f"replacement of partition {goal.partition}"
+        return f"{'automatic ' if goal.cause else ''}replacement of partition {goal.partition}"
     if goal.rollback:
         return f"rollback of partition {goal.partitions[0]} to {firmware_name(goal.version)}"
     if goal.version:
@@ -85,11 +85,13 @@ def work_document(snapshot: PoolSnapshot, work: Work, now_ms: int) -> dict[str, 
     ``version`` is a patch's firmware version, ``partitions`` lists the affected partitions and ``done`` the
     finished ones. ``step`` is the next command, and ``reason`` explains a wait or halt. ``half_replaced``
     lists partitions whose replacement may already have joined the pool but has not responded yet.
+    ``automatic_repair`` is the node's condition if the controller began the goal by itself.
     """
     decision = plan(snapshot, work, now_ms)
     return {
         "state": "idle" if work.goal is None else "running" if work.running else "halted",
         "goal": goal_name(work.goal),
+        "automatic_repair": work.repair.cause if work.repair else None,
         "version": (work.goal.version or None) if isinstance(work.goal, RollOut) else None,
         "partitions": list(partitions_of(work.goal)),
         "done": _done(snapshot, work),
@@ -101,6 +103,15 @@ def work_document(snapshot: PoolSnapshot, work: Work, now_ms: int) -> dict[str, 
         "drained_by_operator": sorted(i for i in work.drained if not snapshot.view(i).serving),
         "half_replaced": [view.index for view in snapshot.partitions if half_replaced(view, work)],
     }
+
+
+def healing_document(snapshot: PoolSnapshot, work: Work) -> dict[str, str]:
+    verdict = healing.assess(snapshot, work)
+    return {"state": verdict.state, "reason": verdict.reason}
+
+
+def condition_cell(condition: Condition | None) -> str:
+    return condition.lower().replace("_", " ") if condition else "unknown"
 
 
 def damaged_document(error: str) -> dict[str, Any]:
@@ -283,6 +294,13 @@ def halt_hints(snapshot: PoolSnapshot, work: Work) -> list[str]:
         )
         if canary_rollback(snapshot):
             lines.append("mhsm-fabric rollback")
+    if work.repair:
+        return [
+            *lines,
+            "find and remove the cause, then repeat the repair",
+            "mhsm status",
+            "mhsm-fabric resume",
+        ]
     lines += [
         "remove the cause and resume, or drop the work",
         "mhsm-fabric resume",
@@ -315,6 +333,9 @@ def suggestions(snapshot: PoolSnapshot, work: Work) -> list[str]:
         lines += [f"{mixture}: patch to the newest, or to a higher one", f"mhsm-fabric patch {newest}"]
         if canary_rollback(snapshot):
             lines += ["or return the patched partition to the firmware of the others", "mhsm-fabric rollback"]
+    conditions = {snapshot.condition(view.index) for view in snapshot.partitions if view.serving}
+    if conditions - {Condition.HEALTHY, None} and "mhsm status" not in lines:
+        lines += ["a partition serves, but its node has a problem", "mhsm status"]
     if not lines and snapshot.serving_count < len(snapshot.partitions):
         return ["mhsm-fabric status --watch"]
     return lines

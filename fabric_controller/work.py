@@ -8,7 +8,7 @@ the commands already sent for it, and the partitions that an operator drained.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, field, replace
 from enum import StrEnum
 from typing import Any, Final
 
@@ -38,6 +38,9 @@ _FAILED_IMAGES_MAX: Final = 32
 
 REFUSED = "PERMISSION_DENIED"
 """Result code when a partition rejects firmware. The command is not retried."""
+
+PRECONDITION_FAILED = "FAILED_PRECONDITION"
+"""Result code when the pool's state does not allow a command. The partition has changed nothing."""
 
 
 class Verb(StrEnum):
@@ -81,6 +84,8 @@ class Replacement:
 
     partition: int
     incarnation: int
+    cause: str | None = field(default=None, compare=False)
+    """For an automatic repair, the node's condition. It is None if an operator requested the goal."""
 
 
 Goal = RollOut | Replacement
@@ -129,8 +134,19 @@ class Work:
     """The drain command that an operator sent, for as long as its result is unknown."""
     begun: tuple[Replacement, ...] = ()
     """Replacements that were requested but not seen to complete, including abandoned ones."""
+    begun_before_heal: tuple[Replacement, ...] = ()
+    """The value of ``begun`` before the latest HEAL command, which applies again if that is rejected."""
     failed_images: tuple[FailedImage, ...] = ()
     """The latest failures. A partition stops reporting one when it restarts or is rolled back."""
+    repaired_ms: Mapping[int, int] = field(default_factory=dict)
+    """By node, when its last automatic repair ended, unless the controller withdrew it."""
+    withdrawals: int = 0
+    """How many automatic repairs in a row the controller has withdrawn."""
+
+    @property
+    def repair(self) -> Replacement | None:
+        """The goal, if it is an automatic repair."""
+        return self.goal if isinstance(self.goal, Replacement) and self.goal.cause else None
 
     @property
     def running(self) -> bool:
@@ -148,6 +164,7 @@ def goal_entry(goal: Goal) -> dict[str, Any]:
             "goal": "replace",
             "partition": goal.partition,
             "incarnation": goal.incarnation,
+            **({"automatic_repair": goal.cause} if goal.cause else {}),
         }
     return {
         "kind": "goal",
@@ -192,7 +209,8 @@ def _partitions(value: Any, pool: Collection[int]) -> tuple[int, ...]:
 
 def _replacement(entry: Entry, pool: Collection[int]) -> Replacement:
     partition = _partition(entry["partition"], pool)
-    return Replacement(partition, _integer(entry["incarnation"], INCARNATION_MAX))
+    cause = _text(entry["automatic_repair"]) if "automatic_repair" in entry else None
+    return Replacement(partition, _integer(entry["incarnation"], INCARNATION_MAX), cause)
 
 
 def _failed_image(entry: Entry, pool: Collection[int]) -> FailedImage:
@@ -218,14 +236,15 @@ def fold(work: Work, entry: Entry, pool: Collection[int]) -> Work:
 
     The kinds of entry, with their fields in parentheses, are:
 
-    * ``goal``: a restart, patch or replacement was requested.
+    * ``goal``: a restart, patch or replacement was requested, or the controller began a repair.
     * ``command`` (counter, verb, partition, by): a command is about to be sent.
     * ``result`` (counter, code): that command's gRPC status.
     * ``halt`` (by, reason) and ``continue``: work on the goal was paused or resumed.
     * ``done``: the goal was reached.
-    * ``abandon`` (by): an operator cancelled the goal.
+    * ``abandon`` (by): an operator cancelled the goal, or the controller withdrew its own repair.
     * ``failure`` (version, partition, failure): the controller saw a firmware image fail.
-    * ``checkpoint`` (counter, drained, begun, failed_images): a summary that replaces all earlier entries.
+    * ``checkpoint`` (counter, drained, begun, failed_images, repaired): a summary that replaces all earlier
+      entries.
 
     ``pool`` holds the indexes of the pool's partitions.
 
@@ -247,12 +266,15 @@ def fold(work: Work, entry: Entry, pool: Collection[int]) -> Work:
                 return replace(work, halted=reason, halted_by=issuer) if work.goal else work
             case "continue":
                 # An operator has reviewed the halt, so reset the retry counts.
+                work = replace(work, repaired_ms={}, withdrawals=0) if work.repair else work
                 return replace(work, halted=None, halted_by=None, attempts=(), progress_ms=now_ms)
             case "done":
                 begun = tuple(each for each in work.begun if each != work.goal)
-                return replace(_without_goal(work), begun=begun)
+                return replace(_end_goal(work, now_ms), begun=begun)
+            case "abandon" if entry.get("by") == Issuer.CONTROLLER:
+                return replace(_without_goal(work), withdrawals=work.withdrawals + 1)
             case "abandon":
-                return _without_goal(work)
+                return _end_goal(work, now_ms)
             case "failure":
                 images = (*work.failed_images, _failed_image(entry, pool))
                 return replace(work, failed_images=images[-_FAILED_IMAGES_MAX:])
@@ -262,6 +284,10 @@ def fold(work: Work, entry: Entry, pool: Collection[int]) -> Work:
                     drained=frozenset(_partitions(entry["drained"], pool)),
                     begun=tuple(_replacement(each, pool) for each in entry["begun"]),
                     failed_images=tuple(_failed_image(each, pool) for each in entry.get("failed_images", ())),
+                    repaired_ms={
+                        _partition(node, pool): _integer(time_ms, TIME_MAX_MS)
+                        for node, time_ms in entry.get("repaired", ())
+                    },
                 )
     except (KeyError, TypeError, ValueError):
         pass
@@ -271,7 +297,13 @@ def fold(work: Work, entry: Entry, pool: Collection[int]) -> Work:
 def _start_goal(work: Work, goal: Goal, now_ms: int) -> Work:
     # An operator's drain applied to the old partition and does not carry over to its replacement.
     replaced = {goal.partition} if isinstance(goal, Replacement) else set()
-    return replace(_without_goal(work), goal=goal, progress_ms=now_ms, drained=work.drained - replaced)
+    return replace(_end_goal(work, now_ms), goal=goal, progress_ms=now_ms, drained=work.drained - replaced)
+
+
+def _end_goal(work: Work, now_ms: int) -> Work:
+    if repair := work.repair:
+        work = replace(work, repaired_ms={**work.repaired_ms, repair.partition: now_ms}, withdrawals=0)
+    return _without_goal(work)
 
 
 def _without_goal(work: Work) -> Work:
@@ -292,7 +324,7 @@ def _command(work: Work, entry: Entry, pool: Collection[int]) -> Work:
         goal = work.goal
         if attempt.verb is Verb.HEAL and isinstance(goal, Replacement):
             others = (each for each in work.begun if each.partition != goal.partition)
-            work = replace(work, begun=(*others, goal))
+            work = replace(work, begun=(*others, goal), begun_before_heal=work.begun)
         if attempt.verb is Verb.DRAIN:
             # The controller drains only serving partitions, so any operator drain failed or has ended.
             work = replace(work, drained=work.drained - {attempt.partition})
@@ -311,6 +343,9 @@ def _result(work: Work, entry: Entry) -> Work:
         replace(attempt, code=code) if attempt.counter == counter else attempt for attempt in work.attempts
     )
     work = replace(work, attempts=attempts, progress_ms=entry["time_ms"])
+    was_heal = any((each.counter, each.verb) == (counter, Verb.HEAL) for each in attempts[-1:])
+    if was_heal and code == PRECONDITION_FAILED:
+        work = replace(work, begun=work.begun_before_heal)
     drain = work.operator_drain
     if drain is not None and drain.counter == counter:
         work = replace(work, operator_drain=None)
@@ -333,4 +368,5 @@ def checkpoint_entry(work: Work) -> dict[str, Any]:
         "drained": sorted(work.drained),
         "begun": begun,
         "failed_images": list(map(asdict, work.failed_images)),
+        "repaired": sorted(work.repaired_ms.items()),
     }

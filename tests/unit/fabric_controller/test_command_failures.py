@@ -17,6 +17,7 @@ from fabric_controller.cli import main
 from fabric_controller.enclave_client import EnclaveClient, EnclaveError
 from fabric_controller.journal import Journal
 from fabric_controller.observe import Failure, State, Status
+from fabric_controller.work import Replacement, goal_entry
 
 SERVING = Status(State.SERVING, True, 1, 3)
 DRAINED = replace(SERVING, state=State.DRAINED)
@@ -156,6 +157,16 @@ def test_a_rollback_succeeds_only_if_the_firmware_has_changed(pool, canary, exit
     assert pool.run("rollback") == exit_code
 
 
+@pytest.mark.parametrize(("node", "exit_code"), [(0, 0), (1, 1)])
+def test_an_operator_takes_over_only_the_automatic_repair_of_the_same_node(pool, node, exit_code):
+    pool.statuses = (DOWN, SERVING, SERVING)
+    with pool.journal.exclusive():
+        pool.journal.append(goal_entry(Replacement(node, 7, "DATA_LOST")))
+    assert pool.run(REPLACE) == exit_code
+    work = pool.journal.refresh()
+    assert (work.goal, work.repair is None) == (Replacement(node, 7), exit_code == 0)
+
+
 def test_an_interrupted_status_is_not_reported_as_an_outage(pool, monkeypatch):
     monkeypatch.setattr(EnclaveClient, "get_status_of_all", Mock(side_effect=KeyboardInterrupt))
     assert pool.run("status") == 130
@@ -186,7 +197,7 @@ def test_commands_need_linux(pool, monkeypatch):
 
 @pytest.mark.parametrize("command", ["failover", "rollback"])
 def test_an_outage_is_a_definite_failure_only_before_the_command_acts(pool, monkeypatch, capsys, command):
-    def relinquish(*_):
+    def relinquish(*_, **__):
         pool.statuses = (DOWN, DOWN, DOWN)
         return State.SERVING
 

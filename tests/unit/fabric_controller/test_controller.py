@@ -30,7 +30,7 @@ from fabric_controller.work import RollOut, Work, goal_entry
 class Unreachable:
     """A client that reaches no partition; the test checks only the journal."""
 
-    def command(self, *_: object) -> State:
+    def command(self, *_: object, **__: object) -> State:
         raise EnclaveError("UNAVAILABLE")
 
 

@@ -268,7 +268,9 @@ def test_a_clock_that_was_ahead_uses_up_no_counters(tmp_path: Path) -> None:
     sent: list[tuple[int, int]] = []
 
     class Obedient:
-        def command(self, _verb: Verb, _partition: int, counter: int, expires_ms: int, _: object) -> State:
+        def command(
+            self, _verb: Verb, _partition: int, counter: int, expires_ms: int, *_: object, **__: object
+        ) -> State:
             sent.append((counter, expires_ms))
             return State.DRAINED
 

@@ -68,6 +68,7 @@ def test_a_running_patch_shows_goal_version_and_progress() -> None:
     assert document == {
         "state": "running",
         "goal": "patch",
+        "automatic_repair": None,
         "version": 7,
         "partitions": [0, 1, 2],
         "done": [0],

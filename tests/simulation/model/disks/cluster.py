@@ -60,6 +60,8 @@ class Node(NamedTuple):
     """None while the node is stopped."""
     is_paused: bool = False
     """Whether the partition alone is paused."""
+    is_hung: bool = False
+    """Whether the etcd member runs, but takes no part in Raft."""
 
     @property
     def responds(self) -> bool:
@@ -97,7 +99,8 @@ class Cluster(NamedTuple):
         return log is not None and log.member_id == self.members[index].member_id
 
     def voters(self) -> list[int]:
-        return [index for index in ALL if self.nodes[index].runs_member and self.holds_data(index)]
+        working = (index for index, node in enumerate(self.nodes) if node.runs_member and not node.is_hung)
+        return list(filter(self.holds_data, working))
 
     def elections(self) -> list[tuple[int, int]]:
         """Return each possible leader, with a member that would vote for it."""
@@ -138,10 +141,15 @@ def write(cluster: Cluster, leader: int, voter: int) -> Cluster:
     return cluster._replace(acknowledged=cluster.acknowledged | {cluster.log(leader).entries[-1]})
 
 
-def replace(cluster: Cluster, index: int) -> Cluster | None:
-    """Give a node a new member ID. Return None unless the other two nodes serve."""
+def replace(cluster: Cluster, index: int, *, checks_members: bool = True) -> Cluster | None:
+    """Give a node a new member ID. Return None unless the other two partitions serve and their members work.
+
+    Without ``checks_members``, any majority is enough, even one that includes the member to be removed.
+    """
     pair = next((pair for pair in cluster.elections() if index not in pair), None)
-    if pair is None or not all(cluster.nodes[peer].responds for peer in pair):
+    if pair is None and not checks_members:
+        pair = next(iter(cluster.elections()), None)
+    if pair is None or not all(cluster.nodes[peer].responds for peer in PEERS[index]):
         return None
     cluster = write(cluster, *pair)
     return cluster._replace(members=put(cluster.members, index, Member(cluster.members[index].member_id + 1)))
@@ -226,7 +234,9 @@ class Agents:
         if number > max(node.agent.admission, node.agent.used_admission) and responding:
             membership = _membership(cluster, index, reached)
             if membership is Membership.ADDED:
-                node = node._replace(files=Files(number, None, node.files.record), is_paused=False)
+                node = node._replace(
+                    files=Files(number, None, node.files.record), is_paused=False, is_hung=False
+                )
                 node = _apply(node, disk_rule.Admitted(number))
             elif membership is Membership.USED:
                 node = _apply(node, disk_rule.AdmissionUsed(number))
@@ -263,4 +273,4 @@ def _apply(node: Node, event: disk_rule.Event) -> Node:
     # The agent writes only a record that has changed, so a deleted file stays deleted until then.
     if agent.record and agent.record != node.agent.record:
         files = files._replace(record=agent.record)
-    return Node(files, agent, node.is_paused)
+    return node._replace(files=files, agent=agent)

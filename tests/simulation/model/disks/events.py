@@ -11,7 +11,9 @@ from enum import Enum
 from itertools import permutations
 from typing import NamedTuple
 
+from hsm_pool.node.etcd.disk_rule import State
 from tests.simulation.model.disks import cluster as raft
+from tests.simulation.model.disks import controller
 from tests.simulation.model.disks.cluster import ALL, PEERS, Agents, Cluster, Files, Log, Node, put
 
 _Age = tuple[int, int]
@@ -37,7 +39,10 @@ class Bounds(NamedTuple):
     """Elections whose entry reaches no follower at first."""
     stops: int = 0
     pauses: int = 0
+    hangs: int = 0
     replacements: int = 0
+    repairs: int = 0
+    """Replacements on which the controller decides by itself."""
     damages: int = 0
     """0 or 1. Each kind is tried."""
     images_of_all: int = 0
@@ -60,6 +65,8 @@ class World(NamedTuple):
     damaged: frozenset[int] = frozenset()
     suspicion: Suspicion | None = None
     excuse: Undetectable | None = None
+    harm: str = ""
+    """What a replacement has done that it must not."""
 
     def spend(self, name: str) -> World:
         return self._replace(left=self.left._replace(**{name: getattr(self.left, name) - 1}))
@@ -75,8 +82,9 @@ def _age(log: Log | None) -> _Age:
 class Events:
     """Node 0's agent runs at any time, and loses any messages. The other two run after each event."""
 
-    def __init__(self, agents: Agents) -> None:
+    def __init__(self, agents: Agents, *, checks_members: bool = True) -> None:
         self.agents = agents
+        self._checks_members = checks_members
 
     def new_pool(self, bounds: Bounds) -> World:
         return World(Cluster(), bounds)
@@ -101,7 +109,7 @@ class Events:
     def after(self, world: World) -> Iterator[Step]:
         steps = [*self._processes(world), *self._images(world)]
         if len(world.damaged) <= 1:
-            steps += self._raft(world)
+            steps += [*self._raft(world), *self._replacements(world)]
         if world.left.damages:
             steps += self._damages(world)
         for text, changed in steps:
@@ -134,6 +142,11 @@ class Events:
                 yield f"partition {index} resumes", world._replace(cluster=toggled)
             elif world.left.pauses:
                 yield f"partition {index} is paused", world.spend("pauses")._replace(cluster=toggled)
+            toggled = cluster.with_node(index, node._replace(is_hung=not node.is_hung))
+            if node.is_hung:
+                yield f"member {index} continues", world._replace(cluster=toggled)
+            elif world.left.hangs and node.runs_member:
+                yield f"member {index} hangs", world.spend("hangs")._replace(cluster=toggled)
         if cluster.nodes[0].agent:
             for reached in _REACHED:
                 yield f"agent 0 runs, and reaches nodes {list(reached)}", self._run_agent(world, reached)
@@ -166,9 +179,24 @@ class Events:
         for leader, follower in permutations(cluster.voters(), 2):
             replicated = world._replace(cluster=raft.replicate(cluster, leader, follower))
             yield f"member {follower} catches up with member {leader}", replicated
-        for index in ALL:
-            if world.left.replacements and (replaced := raft.replace(cluster, index)):
-                yield f"node {index} is replaced", world.spend("replacements")._replace(cluster=replaced)
+
+    def _replacements(self, world: World) -> Iterator[Step]:
+        if world.left.replacements:
+            for index in ALL:
+                yield f"node {index} is replaced", self._replace(world, index, "replacements")
+        if world.left.repairs:
+            for index in controller.repairs(world.cluster):
+                repaired = self._replace(world, index, "repairs")
+                if harm := _harm_of_repair(world, index):
+                    repaired = repaired._replace(harm=harm)
+                yield f"the controller repairs node {index}", repaired
+
+    def _replace(self, world: World, index: int, bound: str) -> World:
+        replaced = raft.replace(world.cluster, index, checks_members=self._checks_members)
+        if replaced is None:
+            return world
+        harm = "" if replaced.elections() else "a replacement stops a serving pool"
+        return world.spend(bound)._replace(cluster=replaced, harm=harm)
 
     def _images(self, world: World) -> Iterator[Step]:
         copied = ()
@@ -229,6 +257,17 @@ class Events:
                 "the log of member 0 is cut back, and its record deleted",
                 without_record._replace(excuse=excuse),
             )
+
+
+def _harm_of_repair(world: World, index: int) -> str:
+    node = world.cluster.nodes[index]
+    if node.agent is None:
+        return "the controller replaces a silent machine"
+    if not (node.is_paused or node.is_hung or index in world.damaged):
+        return "the controller replaces an intact node"
+    if node.agent.state is State.REJECTED and node.files.log:
+        return "the controller replaces a disk that was rolled back"
+    return ""
 
 
 def _restore_all(world: World, images: tuple[Files, ...]) -> World:

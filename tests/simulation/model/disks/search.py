@@ -28,7 +28,7 @@ class Result(NamedTuple):
 
 
 def explore(events: Events, first: World) -> Result:
-    """Raise Violation if any other damage can lose a write, or if the pool cannot be repaired."""
+    """Raise Violation if any other damage can lose a write, a replacement does harm, or no repair works."""
     parents: dict[World, tuple[World, str] | None] = {first: None}
     pending = deque([first])
     losses = {}
@@ -43,6 +43,8 @@ def explore(events: Events, first: World) -> Result:
 
     while pending:
         world = pending.popleft()
+        if world.harm:
+            raise Violation(world.harm, history(world))
         if len(world.damaged) <= 1 and world.cluster.can_lose_a_write():
             if world.excuse is None:
                 raise Violation("a leader can be elected that lacks an acknowledged write", history(world))
@@ -70,8 +72,8 @@ class _Repair:
         for index, node in enumerate(cluster.nodes):
             if node.agent is None:
                 cluster = self._events.agents.start(cluster, index)
-            elif node.is_paused:
-                cluster = cluster.with_node(index, node._replace(is_paused=False))
+            else:
+                cluster = cluster.with_node(index, node._replace(is_paused=False, is_hung=False))
         # A node that has yet to join counts as a second lost disk.
         without_data = world.damaged | {index for index in ALL if not world.cluster.holds_data(index)}
         return self._from_running(

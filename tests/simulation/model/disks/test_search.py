@@ -25,6 +25,8 @@ GATE = [
     ("running", 3, Bounds(writes=1, damages=1, pauses=1), OLDER),
     ("running", 3, Bounds(replacements=1, damages=1), OLDER_OR_EMPTY),
     ("running", 3, Bounds(writes=1, images_of_all=1), set()),
+    ("running", 3, Bounds(repairs=1, hangs=1, pauses=1, stops=1), set()),
+    ("running", 3, Bounds(repairs=1, damages=1), set()),
     ("new", 3, Bounds(writes=1, damages=1), OLDER_OR_EMPTY),
     ("new", 1, Bounds(writes=1, damages=1), ON_ONE_MACHINE),
 ]
@@ -36,6 +38,8 @@ FULL = [
     ("running", 3, Bounds(writes=1, damages=1, replacements=1), OLDER_OR_EMPTY),
     ("running", 3, Bounds(replacements=2, damages=1), OLDER_OR_EMPTY),
     ("running", 3, Bounds(replacements=1, damages=1, stops=1, pauses=1), OLDER_OR_EMPTY),
+    ("running", 3, Bounds(replacements=1, hangs=1, writes=1, stops=1), set()),
+    ("running", 3, Bounds(repairs=1, hangs=1, damages=1, writes=1), OLDER_OR_EMPTY),
     ("running", 3, Bounds(writes=1, images_of_all=1, stops=1), set()),
     ("new", 3, Bounds(writes=1, damages=1, stops=1), OLDER_OR_EMPTY),
     ("new", 1, Bounds(writes=2, damages=1, stops=1), ON_ONE_MACHINE),
@@ -115,3 +119,21 @@ def test_the_search_finds_images_that_reject_each_other_for_ever(monkeypatch):
     with pytest.raises(Violation, match="cannot be repaired") as raised:
         explore(events, events.running_pool(Bounds(writes=1, images_of_all=1)))
     print(raised.value)
+
+
+@pytest.mark.parametrize(
+    "bounds", [Bounds(hangs=1, replacements=1), Bounds(hangs=1, pauses=1, repairs=1)], ids=name_of
+)
+def test_the_search_finds_a_replacement_that_ignores_a_hung_member(bounds):
+    """Release 1.7 counted only the serving partitions."""
+    events = Events(Agents(), checks_members=False)
+    with pytest.raises(Violation, match="stops a serving pool") as raised:
+        explore(events, events.running_pool(bounds))
+    assert any(step.endswith("hangs") for step in raised.value.history)
+
+
+def test_the_search_finds_a_controller_that_hides_a_rollback(monkeypatch):
+    monkeypatch.setattr(disk_rule.Disk, "is_older_copy", False)
+    events = Events(Agents())
+    with pytest.raises(Violation, match="a disk that was rolled back"):
+        explore(events, events.running_pool(Bounds(writes=1, damages=1, repairs=1)))
