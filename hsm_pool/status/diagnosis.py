@@ -2,8 +2,8 @@
 
 Each check reports its findings without regard to the others. Four rules then apply to all of them:
 
-- While a fault is held, the step is to release it, and not to repair its symptoms. Only an unlock remains,
-  because a locked pool cannot end a drain.
+- While a fault is held, the step is to release it, and not to repair its symptoms. While the controller
+  repairs a node, the step is to wait. Only an unlock remains, because a locked pool can end neither.
 - No step discards data while a paused process, a silent machine or a closed port may hide newer data.
 - A step that would lock the pool, or cancel work in progress, needs a person.
 - If clients or the redundancy are affected, and no check knows a remedy, the step is to wait.
@@ -17,11 +17,11 @@ from typing import Final
 
 from hsm_pool.common.network.probes import ConnectionFault
 from hsm_pool.status import decisions
-from hsm_pool.status.checks import content, disks, holds, nodes, partitions, regions
+from hsm_pool.status.checks import content, disks, healing, holds, nodes, partitions, regions
 from hsm_pool.status.findings import Code, Effect, Finding, Manual, Step, steps_of, words
 from hsm_pool.status.observations import Observations
 
-_CHECKS: Final = (*nodes.CHECKS, *disks.CHECKS, *partitions.CHECKS, *content.CHECKS)
+_CHECKS: Final = (*nodes.CHECKS, *disks.CHECKS, *partitions.CHECKS, *healing.CHECKS, *content.CHECKS)
 _MAY_HIDE_DATA: Final = frozenset({Code.PROCESS_PAUSED, Code.PARTITION_UNREACHABLE, Code.PORT_UNREACHABLE})
 _WAIT: Final = (
     Step(words("mhsm status --watch"), "to see whether the pool recovers by itself:", manual=Manual.WAIT),
@@ -54,8 +54,10 @@ def diagnose(observed: Observations) -> list[Finding]:
     findings = list(regions.check(observed.regions, observed.node_effect))
     if "STOPPED" not in observed.states:
         findings += [finding for check in _CHECKS for finding in check(observed)]
-    if held := list(holds.check(observed)):
-        findings = held + [each if each.code is Code.LOCKED else replace(each, steps=()) for each in findings]
+    if overriding := [*holds.check(observed), *healing.in_progress(observed)]:
+        findings = overriding + [
+            each if each.code is Code.LOCKED else replace(each, steps=()) for each in findings
+        ]
     findings = sorted((decisions.mark(observed, finding) for finding in findings), key=_rank)
     if any(finding.code in _MAY_HIDE_DATA for finding in findings):
         findings = [_without_loss(finding) for finding in findings]

@@ -5,18 +5,20 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, field, replace
 from typing import Any, Final, Literal
 
 from hsm_pool.client import calls
 from hsm_pool.client.connection import Connection
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.health.member_health import MemberHealth
+from hsm_pool.common.health.node_condition import NodeCondition
 from hsm_pool.common.network.probes import ConnectionFault
 from hsm_pool.errors import MHSMError
 from hsm_pool.status import reachability, waiting_member
 from hsm_pool.status.partitions import process_state
 from hsm_pool.status.rows import PartitionStatus, serving_indexes
+from mhsm.enclave.v1 import enclave_pb2
 from mhsm.pool.v1.pool_pb2 import GetPartitionStatusRequest, HealthReport
 
 CONTROLLER_SILENT_SECONDS_MAX: Final = 20
@@ -25,6 +27,21 @@ _MEMBER_PROBLEMS: Final = {
     MemberHealth.NO_QUORUM: "responds, but is not in sync with a quorum",
     MemberHealth.UNREACHABLE: "does not respond",
 }
+_NO_REPAIR: Final = "no repair starts, because"
+HEALING_STATES: Final = {
+    "READY": "on, and no node needs a repair",
+    "REPAIRING": "a repair is in progress",
+    "HALTED": "a repair has halted, and waits for an operator",
+    "OTHER_WORK": f"{_NO_REPAIR} an operator's restart, patch or replacement is unfinished",
+    "POOL_NOT_SERVING": f"{_NO_REPAIR} no partition serves",
+    "FAULT_HELD": f"{_NO_REPAIR} a fault is held",
+    "DRAINED": f"{_NO_REPAIR} an operator has drained a partition",
+    "SEVERAL_NODES": f"{_NO_REPAIR} more than one node is unhealthy",
+    "NO_REPORT": f"{_NO_REPAIR} the node's agent has not reported a cause; a hang is reported after a minute",
+    "NOT_CURABLE": f"{_NO_REPAIR} nothing shows yet that a replacement would help",
+    "NEEDS_OPERATOR": f"{_NO_REPAIR} of signs of tampering, a rollback or faulty firmware, or a full disk",
+}
+"""The text for each mhsm.enclave.v1.HealingState."""
 _Reports = Mapping[int, HealthReport]
 """By the index of the reporting partition."""
 
@@ -57,16 +74,24 @@ class Redundancy:
     has_external_store: bool = False
     waiting_member: int | None = None
     """This machine's index, if its etcd member waits for another machine's partition."""
+    auto_heal: str | None = None
+    """A key of HEALING_STATES, or None if automatic healing is off or the controller is silent."""
+    node_conditions: Mapping[int, NodeCondition] = field(default_factory=dict)
+    """Omits the nodes whose agents have not reported."""
 
     def lines(self) -> Iterator[str]:
         if self.summary:
             yield f"failure tolerance: {self.summary}"
             states = (f"{each.index} {each.health.lower().replace('_', ' ')}" for each in self.store_members)
             yield f"etcd members: {', '.join(states)}"
+        if self.auto_heal:
+            yield f"automatic healing: {HEALING_STATES[self.auto_heal]}"
 
     def to_document(self) -> dict[str, Any]:
         document = asdict(self)
-        return {name: document[name] for name in ("failure_tolerance", "store_members", "problems")}
+        return {
+            name: document[name] for name in ("failure_tolerance", "store_members", "problems", "auto_heal")
+        }
 
 
 def check(pool: Pool, connection: Connection, rows: list[PartitionStatus]) -> Redundancy:
@@ -104,7 +129,23 @@ def assess(connection: Connection, rows: list[PartitionStatus], reports: _Report
     problems += _process_problems(connection, reports)
     tolerance, summary = _tolerance(connection, rows, members, reports)
     is_external = any(report.external_store for report in reports.values())
-    return Redundancy(tolerance, summary, members, problems, is_external)
+    conditions = {
+        index: NodeCondition(number)
+        for report in reports.values()
+        for index, number in enumerate(report.node_conditions)
+        if number
+    }
+    healing = _healing_state(reports)
+    return Redundancy(
+        tolerance, summary, members, problems, is_external, auto_heal=healing, node_conditions=conditions
+    )
+
+
+def _healing_state(reports: _Reports) -> str | None:
+    """Return what the controller said last. It may have lost contact with some partitions."""
+    names = {enclave_pb2.HealingState.Value(f"HEALING_STATE_{name}"): name for name in HEALING_STATES}
+    by_age = sorted(reports.values(), key=lambda report: report.controller_silent_seconds)
+    return next((names[report.healing] for report in by_age if report.healing in names), None)
 
 
 def _members(connection: Connection, reports: _Reports) -> list[StoreMember]:

@@ -7,7 +7,7 @@ from typing import Final
 
 from hsm_pool.status.findings import Manual, Step, words
 
-BACK_UP: Final = Step(words("mhsm backup create --output DIRECTORY"))
+BACK_UP: Final = Step(words("mhsm backup create --output DIRECTORY"), manual=Manual.FILES)
 RECOVER: Final = Step(
     words("mhsm help recovery"),
     "keep all data directories, and recover the pool in a new one, from a backup",

@@ -15,12 +15,14 @@ from hsm_pool.status.rows import PartitionStatus
 _LOST: Final = "the disk of its store member is lost or outdated: the member stays down until it is replaced"
 _MAJORITY: Final = 2
 _DEFRAGMENT: Final = Step(
-    words("etcdctl defrag --cluster --command-timeout=120s"), "with the cluster's endpoints and certificates:"
+    words("etcdctl defrag --cluster --command-timeout=120s"),
+    "with the cluster's endpoints and certificates:",
+    manual=Manual.REVIEW,
 )
 _DISARM: Final = (
     Step(text="free space in the external etcd cluster, and compact its history", manual=Manual.SPACE),
     _DEFRAGMENT,
-    Step(words("etcdctl alarm disarm")),
+    Step(words("etcdctl alarm disarm"), manual=Manual.REVIEW),
 )
 _AWAIT_DISARM: Final = (
     Step(words("mhsm status --watch"), "the partitions try to free space and disarm it:", manual=Manual.WAIT),
@@ -67,7 +69,7 @@ def rolled_back_store(observed: Observations) -> Iterator[Finding]:
                 "this is expected in a copy of a running pool; otherwise keep the data directory as "
                 f"evidence. To accept the loss of the changes that only partition {node} has seen:"
             )
-            steps = (repairs.fabric(observed, f"replace {node}", text, discards_data=True),)
+            steps = (repairs.fabric(observed, f"replace {node} --yes", text, discards_data=True),)
     elif len(ahead) < len(observed.rows):
         steps = repairs.disk_recovery(observed, [node], "do not replace a partition; ")
     effect = Effect.STALE_DATA if observed.serving else Effect.ALL_CALLS_FAIL

@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import Final
 
 from hsm_pool.common.health.member_health import MemberHealth
+from hsm_pool.common.health.node_condition import NodeCondition
 from hsm_pool.common.network.probes import ConnectionFault
 from hsm_pool.node.files import damage, table
 from hsm_pool.status.checks import repairs
@@ -158,7 +159,11 @@ def _restore(observed: Observations, row: PartitionStatus, process: str) -> tupl
     if row.state in {"UNREACHABLE", "STARTING", "HEALING"}:
         return ()  # it is about to serve through the other members, and must then be drained first
     condition = f"if the store member's log reports damaged data in nodes/{row.index}/store:"
-    return repairs.replacement(observed, row.index, condition)
+    steps = repairs.replacement(observed, row.index, condition)
+    if observed.health.node_conditions.get(row.index) in {None, NodeCondition.DATA_LOST}:
+        return steps
+    # The agent has found no damage. If the cause is a used port, for example, a new member fails too.
+    return tuple(replace(step, manual=Manual.REVIEW) for step in steps)
 
 
 def is_cut_off(row: PartitionStatus) -> bool:

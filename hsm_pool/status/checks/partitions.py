@@ -106,7 +106,7 @@ def _activate(observed: Observations) -> tuple[Step, ...]:
 def _firmware_steps(observed: Observations, row: PartitionStatus) -> tuple[Step, ...]:
     steps = decoder_steps(observed) if row.cause == FaultCause.UNREADABLE_RECORD else _rollback(observed)
     # The remedy for other faults depends on details that the controller has.
-    steps = steps or (repairs.fabric(observed, "status"),)
+    steps = steps or (replace(repairs.fabric(observed, "status"), manual=Manual.REVIEW),)
     if len(observed.serving) == 1:
         steps = (*steps, _BACK_UP_NOW)
     if row.cause == FaultCause.UNREADABLE_RECORD and len(observed.serving) < 2:

@@ -72,8 +72,8 @@ def replacement(observed: Observations, node: int, text: str = "") -> tuple[Step
         return ()
     if observed.rows[node].state == "SERVING":  # through the other etcd members
         drain = fabric(observed, f"drain {node}", text)
-        return drain, fabric(observed, f"replace {node}", "then replace it instead of resuming it:")
-    return (fabric(observed, f"replace {node}", text),)
+        return drain, fabric(observed, f"replace {node} --yes", "then replace it instead of resuming it:")
+    return (fabric(observed, f"replace {node} --yes", text),)
 
 
 def disk_recovery(observed: Observations, nodes: Iterable[int], condition: str = "") -> tuple[Step, ...]:

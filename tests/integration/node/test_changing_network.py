@@ -63,3 +63,28 @@ def test_the_printed_routes_work_and_every_process_reads_a_replaced_hosts_file(s
     with site.drained(2):  # the controller's sandbox has the new file too
         site.retry("mhsm key create signer --type EC --curve P-256")
     site.await_full_redundancy()
+
+
+@pytest.mark.timeout(600)
+def test_a_machine_that_vanishes_is_replaced_at_its_new_address(site):
+    """After a power cut, the other machines' connections to the old address get no FIN or RST."""
+    site.replace_hosts_file(site.hosts.addresses)
+    addresses = " ".join(f"--address h{i}.example" for i in ALL)
+    site.run(f"mhsm machines create --output-dir hsm --auto-heal {addresses}")
+    site.run("mhsm officers create --output-dir officers")
+    site.run("cp -a hsm/machine-2 identity")
+    site.up(*ALL)
+    site.activate()
+    site.await_full_redundancy()
+
+    site.run("ip address flush dev eth0", 2)
+    site.run("mhsm down --data-dir hsm/machine-2", 2)
+    site.run("sh -c 'rm -r hsm/machine-2 && mv identity hsm/machine-2'")
+    site.run("ip address add 10.77.0.202/24 dev eth0", 2)
+    hosts_file = site.home / "etc/hosts"  # edited in place, because a new file would restart the controller
+    hosts_file.write_text(hosts_file.read_text().replace(site.hosts.addresses[2], "10.77.0.202"))
+    site.start_machine(2)
+    site.await_full_redundancy()
+    assert "automatic_repair=DATA_LOST" in site.run_fabric("history").stdout
+    old = f"ss --tcp --numeric --no-header state established dst {site.hosts.addresses[2]}:7303"
+    until(lambda: not any(site.run(old, host).stdout for host in (0, 1)), 60, "no agent at the old address")

@@ -152,7 +152,7 @@ def _contradictions(site, status):
     is_ready = any(not readiness.problems(directory) for directory in set(map(site.directory, running)))
     if is_ready != any(row["fresh"] and not row["clock_disputed"] for row in status["partitions"]):
         yield f"the readiness probe says {'ready' if is_ready else 'not ready'}"
-    advised = {" ".join(step["command"]) for finding in status["findings"] for step in finding["steps"]}
+    advised = {" ".join(step["command"][:3]) for finding in status["findings"] for step in finding["steps"]}
     for line in site.fabric("mhsm-fabric status").stderr.splitlines():
         command = line.removeprefix("next: ").partition(" --data-dir")[0]
         if command.startswith(("mhsm-fabric replace", "mhsm-fabric rollback")) and command not in advised:

@@ -21,6 +21,7 @@ _ACTIONS_MAX = 12
 _WORK = {"CEREMONY_IN_PROGRESS", "RESTORE_IN_PROGRESS"}
 _FOR_OFFICERS = {"LOCKED", "NOT_ACTIVATED", "POOL_LOST", "DISKS_OUTDATED", "STORE_ROLLED_BACK"}
 _DOWN = ["mhsm", "down"]
+_BACK_UP = ["mhsm", "backup", "create"]
 
 
 class Ending(Enum):
@@ -116,6 +117,7 @@ class Operator:
             not steps[0]["manual"]
             or is_routine
             or steps[0]["command"] == _DOWN
+            or steps[0]["command"][:3] == _BACK_UP
             or bool(self._tasks.get(code))
         )
 
@@ -187,12 +189,12 @@ class Operator:
             self._run(step)
             self._run(steps[1])  # the next status could only say that the pool is stopped
             return None
+        if command[:3] == _BACK_UP:  # the person chooses a directory
+            return self._back_up(code, steps)
         if step["manual"] and self._tasks.get(code):
             return self._tasks[code](steps)
         if step["manual"]:
             return self._convene_officers(command)
-        if command[:3] == ["mhsm", "backup", "create"]:
-            return self._back_up(code, steps)
         self._run(step)
         return None
 
@@ -225,7 +227,7 @@ class Operator:
         line = shlex.join(command)
         if command[0] == "mhsm-fabric":
             assert step["machine"] == (0 if site.has_machines else None)
-            return site.fabric(line)
+            return site.run_fabric(*command[1:])
         directory = site.operator if step["machine"] is None else site.directory(step["machine"])
         done = site.run(f"{line} --data-dir {directory}", codes=range(10))
         # A machine that has started reports a lost disk or a pool that does not serve yet with this code.

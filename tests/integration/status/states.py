@@ -323,6 +323,29 @@ def interrupt_replacement(site, rng):
     assert site.fabric("mhsm-fabric halt --abandon").returncode == 0
 
 
+def begin_automatic_repair(site, rng):
+    site.use("mhsm up --auto-heal")
+    index = rng.choice(ALL)
+    shutil.rmtree(site.node_directory(index) / "store/member")
+    return index
+
+
+def await_automatic_repair(site, rng):
+    begin_automatic_repair(site, rng)
+
+
+def fail_again_after_repair(site, rng):
+    index = begin_automatic_repair(site, rng)
+    until(lambda: '"done"' in site.fabric("mhsm-fabric history --json").stdout, 60, "the first repair")
+    shutil.rmtree(site.node_directory(index) / "store/member")
+
+    def review(steps):
+        assert "needs another repair" in site.run_fabric(*steps[0]["command"][1:]).stdout
+        assert site.run_fabric(*steps[1]["command"][1:]).returncode == 0
+
+    return {"REPAIR_HALTED": review}
+
+
 def patch_a_faulty_canary(site, _):
     for name in ("sources", "repository", "keys"):
         shutil.rmtree(site.home / name, ignore_errors=True)
@@ -605,5 +628,7 @@ _STATES = (
     State("restore", begin_restore, "RESTORE_IN_PROGRESS", **_IN_PROCESS),
     State("unreadable-version", write_unreadable_version, "UNREADABLE_VERSIONS", **_IN_PROCESS),
     State("wrong-backup-key", replace_backup_key, "WRONG_BACKUP_KEY", **_IN_PROCESS),
+    State("automatic-repair", await_automatic_repair, "REPAIR_IN_PROGRESS", **_ONE, **_UNATTENDED),
+    State("repair-halted", fail_again_after_repair, "REPAIR_HALTED", **_ONE, **_UNATTENDED),
 )
 STATES = {state.name: state for state in _STATES}

@@ -71,6 +71,11 @@ WAIT = "mhsm status --watch"
 HELD = [Hold("1", "pause-partition", Action.PAUSE, (0,), ("partition",))]
 CASES = {
     Code.FAULT_HELD: (observe("paused", holds=HELD), "mhsm fault release"),
+    Code.REPAIR_IN_PROGRESS: (
+        observe("lost member", health=Redundancy(auto_heal="REPAIRING")),
+        "mhsm-fabric status --watch",
+    ),
+    Code.REPAIR_HALTED: (observe("lost member", health=Redundancy(auto_heal="HALTED")), "mhsm-fabric status"),
     Code.PROCESS_PAUSED: (observe("paused"), "mhsm kill 0 --signal CONT"),
     Code.CONTROLLER_SILENT: (
         observe(controller_silent_seconds=21, controller_runs=True),
@@ -86,15 +91,15 @@ CASES = {
     Code.MEMBER_DOWN: (observe(machines=3, health=health("store_member")), "mhsm status"),
     Code.STORE_CORRUPT: (observe({"cause": "STORE_CORRUPT"}), "mhsm help trouble"),
     Code.STORE_ALARM: (observe(*[ALARM] * 3, health=Redundancy(has_external_store=True)), Manual.SPACE),
-    Code.STORE_ROLLED_BACK: (observe("ahead"), "mhsm-fabric replace 0"),
+    Code.STORE_ROLLED_BACK: (observe("ahead"), "mhsm-fabric replace 0 --yes"),
     Code.DISKS_OUTDATED: (observe("outdated", "outdated", "no lease", machines=3), "mhsm help recovery"),
     Code.POOL_LOST: (observe("empty", "empty", "no lease"), "mhsm help recovery"),
     Code.FIRMWARE_FAULTY: (observe("faulty"), "mhsm-fabric status"),
     Code.NOT_ACTIVATED: (observe(*["inactive"] * 3), "mhsm security-domain download"),
     Code.DRAINED: (observe("drained", "locked", "locked"), "mhsm-fabric resume 0"),
     Code.LOCKED: (observe(*["locked"] * 3), "mhsm security-domain init-recovery"),
-    Code.QUARANTINED: (observe("quarantined"), "mhsm-fabric replace 0"),
-    Code.REPLACEMENT_UNFINISHED: (observe("half replaced"), "mhsm-fabric replace 0"),
+    Code.QUARANTINED: (observe("quarantined"), "mhsm-fabric replace 0 --yes"),
+    Code.REPLACEMENT_UNFINISHED: (observe("half replaced"), "mhsm-fabric replace 0 --yes"),
     Code.DISK_LOST: (observe("lost member"), "mhsm-fabric drain 0"),
     Code.CANNOT_REPLACE: (observe("quarantined", "lost member"), "mhsm backup create"),
     Code.NOT_SERVING: (observe("no lease"), WAIT),

@@ -11,6 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from hsm_pool.cli.pool import advice
+from hsm_pool.common.health.node_condition import NodeCondition
 from hsm_pool.node.files import table
 from hsm_pool.node.process_control.partition_states import in_maintenance
 from hsm_pool.status.diagnosis import diagnose
@@ -18,7 +19,7 @@ from hsm_pool.status.findings import Code, Manual, steps_of
 from hsm_pool.status.observations import Files
 from mhsm.backup.v1.backup_pb2 import Restore
 from mhsm.security_domain.v1.security_domain_pb2 import Ceremony
-from tests.unit.status.cases import CASES, damaged, observe
+from tests.unit.status.cases import CASES, damaged, health, observe
 
 REISSUED = damaged("pki/owner-root.crt")
 STATES = [observed for observed, _ in CASES.values()] + [observe(files=REISSUED), observe("drained")]
@@ -33,7 +34,10 @@ def automatic(observed):
     ("condition", "harmful"),
     [
         ({"attended": True}, {"mhsm down"}),
-        ({"ceremonies": {0: Ceremony()}}, {"mhsm down", "mhsm-fabric drain 0", "mhsm-fabric replace 0"}),
+        (
+            {"ceremonies": {0: Ceremony()}},
+            {"mhsm down", "mhsm-fabric drain 0", "mhsm-fabric replace 0 --yes"},
+        ),
         ({"restore": Restore(phase="RESTORE_PHASE_STAGING")}, {"mhsm down"}),
         ({"maintained_nodes": {0, 1, 2}}, {"mhsm down", "mhsm-fabric resume 0"}),
     ],
@@ -47,7 +51,7 @@ def test_a_step_needs_a_decision_only_if_it_does_harm(condition, harmful):
         assert "mhsm backup cancel" not in before
         after = automatic(replace(observed, **condition))
         assert not after & harmful
-        assert before - after <= {*harmful, "mhsm backup create --output DIRECTORY"}
+        assert before - after <= harmful
     assert seen >= harmful
 
 
@@ -97,3 +101,25 @@ def test_each_procedure_of_two_findings_is_printed_whole():
         assert printed(first) in printed(first, second)
         assert printed(second) in printed(first, second)
         assert printed(first, first) == printed(first)
+
+
+def test_an_automatic_step_has_no_placeholder_and_asks_no_question():
+    commands = {command for observed in STATES for command in automatic(observed)}
+    assert "mhsm-fabric replace 0 --yes" in commands
+    for program, *arguments in map(shlex.split, commands):
+        assert program in {"mhsm", "mhsm-fabric"}  # any other needs the user's endpoints and credentials
+        assert not {word for word in arguments if word.isupper()} - {"CONT"}
+        assert "replace" not in arguments or "--yes" in arguments
+
+
+@pytest.mark.parametrize(("condition", "is_automatic"), [("DATA_LOST", True), ("MEMBER_DOWN", False)])
+def test_a_crashing_member_is_replaced_by_a_script_only_if_its_files_are_damaged(condition, is_automatic):
+    found = health("store_member", node_conditions={1: NodeCondition[condition]})
+    observed = observe("serving", {"failures": {"store_member": 5}}, health=found)
+    assert ("mhsm-fabric drain 1" in automatic(observed)) == is_automatic
+
+
+def test_no_step_competes_with_an_automatic_repair():
+    for observed in STATES:
+        repairing = replace(observed, health=replace(observed.health, auto_heal="REPAIRING"))
+        assert automatic(repairing) <= {"mhsm fault release"}

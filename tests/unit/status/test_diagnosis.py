@@ -146,13 +146,13 @@ def test_the_advice_covers_machines_that_will_not_return(order):
 
 def test_a_member_that_has_recovered_is_not_replaced_again():
     exiting = observe("serving", {"failures": {"store_member": 4}}, health=health("store_member"))
-    assert advice(exiting) == ["mhsm-fabric drain 1", "mhsm-fabric replace 1"]
+    assert advice(exiting) == ["mhsm-fabric drain 1", "mhsm-fabric replace 1 --yes"]
     recovered = Redundancy(store_members=[StoreMember(1, "", MemberHealth.HEALTHY)])
     assert advice(replace(exiting, health=recovered))[0] == WAIT
 
 
 def test_no_replacement_is_advised_while_another_member_is_down():
-    assert "mhsm-fabric replace 0" not in advice(observe("quarantined", health=health("store_member")))
+    assert "mhsm-fabric replace 0 --yes" not in advice(observe("quarantined", health=health("store_member")))
 
 
 @pytest.mark.parametrize("other", ["quarantined", "lost member", {"failures": {"store_member": 4}}], ids=str)
@@ -166,7 +166,7 @@ def test_a_damaged_file_beside_another_damaged_node_ends_in_a_backup(other):
 def test_a_machine_that_sees_only_its_own_damage_first_refers_to_the_other():
     own = {"state": "UNREACHABLE", "node_agent_hardening": []}
     files = damaged("nodes/0/partition/incarnation")
-    assert advice(observe(own, machines=3, files=files)) == ["mhsm-fabric replace 0"]
+    assert advice(observe(own, machines=3, files=files)) == ["mhsm-fabric replace 0 --yes"]
     findings = diagnose(observe(own, machines=3, files=files, health=health("store_member")))
     first, second, *_ = steps_of(each for each in findings if each.code is Code.CANNOT_REPLACE)
     assert steps_of(findings)[0] == first
@@ -176,7 +176,7 @@ def test_a_machine_that_sees_only_its_own_damage_first_refers_to_the_other():
 
 def test_a_node_that_works_despite_a_damaged_file_allows_another_replacement():
     observed = observe("serving", "quarantined", files=damaged("nodes/0/partition/incarnation"))
-    assert advice(observed) == ["mhsm-fabric replace 1"]
+    assert advice(observed) == ["mhsm-fabric replace 1 --yes"]
 
 
 @pytest.mark.parametrize(
