@@ -44,6 +44,7 @@ _RANDOM_OPTIONS: Final = (
     "data_dir",
     "hosts",
     "overlap",
+    "auto_heal",
     "judge",
 )
 _EXIT_CODES: Final = {"valid": 0, "invalid": FAILED, "unknown": UNKNOWN}
@@ -183,6 +184,12 @@ def _split_names(given: tuple[str, ...]) -> tuple[str, ...]:
     help="Start a second fault during each fault or the recovery from it. By default, use all faults and "
     "also check the validity dates of keys.",
 )
+@click.option(
+    "--auto-heal",
+    is_flag=True,
+    help="Turn on automatic healing in the temporary pool. The controller, and not a simulated operator, "
+    "must then replace each lost disk.",
+)
 @cloud_options.temporary_name_option
 @cloud_options.seed_file_option
 @click.option(
@@ -222,6 +229,7 @@ def chaos(
     data_dir: Path | None,
     hosts: bool,
     overlap: bool,
+    auto_heal: bool,
     name: str | None,
     seed_file: Path | None,
     principal: str,
@@ -280,6 +288,7 @@ def chaos(
             program=program,
             hosts=hosts,
             overlap=overlap,
+            auto_heal=auto_heal,
             idle_seconds=idle,
             name=name or "",
             seed_file=seed_file,

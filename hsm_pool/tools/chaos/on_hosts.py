@@ -50,6 +50,10 @@ class PoolOnHosts(PoolUnderTest):
     def files(self) -> Path:
         return self._machines.root
 
+    @property
+    def controller_machine(self) -> Path:
+        return self._machines.directory(0)
+
     def boot(self, index: int) -> None:
         """Power a host on and start its node, unless it is on already."""
         if self.hosts.is_on(index):
@@ -94,7 +98,7 @@ class PoolOnHosts(PoolUnderTest):
 
 @contextmanager
 def pool_on_hosts(
-    root: Path, say: Callable[[str], None], *, adjustable_clock: bool = False
+    root: Path, say: Callable[[str], None], *, adjustable_clock: bool = False, auto_heal: bool = False
 ) -> Iterator[PoolOnHosts]:
     """Create three simulated hosts and yield a pool that runs on them.
 
@@ -107,7 +111,8 @@ def pool_on_hosts(
     """
     with Hosts() as hosts, _in_bridge_network(hosts):
         addresses = [part for address in hosts.addresses for part in ("--address", address)]
-        mhsm("machines", "create", *addresses, "--output-dir", str(root))
+        options = ["--auto-heal"] if auto_heal else []
+        mhsm("machines", "create", *addresses, *options, "--output-dir", str(root))
         machines = MachineSet(root, hosts)
         for index in PARTITIONS:
             copy_files(machines.directory(index), root / _ORIGINAL / str(index))

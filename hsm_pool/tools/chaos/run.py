@@ -87,6 +87,8 @@ def run(
     plan = plan or Plan()
     if pool and (plan.pool_options() or plan.hosts):
         raise PlanRefused("--name, --seed-file and --hosts need a temporary pool, so omit --data-dir")
+    if pool and plan.auto_heal:
+        raise PlanRefused("--auto-heal needs a temporary pool; for an existing one, run mhsm up --auto-heal")
     if pool:
         require_no_held_fault(pool)
     with ExitStack() as stack:
@@ -109,7 +111,9 @@ def _temporary_pool(plan: Plan, say: Say) -> Iterator[PoolUnderTest]:
     with tempfile.TemporaryDirectory(prefix="mhsm-chaos-") as temporary:
         directory, disk = Path(temporary), None
         if plan.hosts:
-            with pool_on_hosts(directory / "pool", say, adjustable_clock=plan.overlap) as on_hosts:
+            with pool_on_hosts(
+                directory / "pool", say, adjustable_clock=plan.overlap, auto_heal=plan.auto_heal
+            ) as on_hosts:
                 yield on_hosts
             return
         if {"full-disk", "power-cut"} & set(plan.named_faults()) and not own_disk.why_unavailable():
@@ -121,6 +125,8 @@ def _temporary_pool(plan: Plan, say: Say) -> Iterator[PoolUnderTest]:
         options = plan.pool_options()
         if plan.needs_regions or "isolate-partition" in plan.faults:  # a region needs it for the lag
             options.append("--testing")
+        if plan.auto_heal:
+            options.append("--auto-heal")
         try:
             with moved_clock(directory / CLOCK_DIRECTORY), cleanup_process(Path(temporary), data):
                 began = time.monotonic()

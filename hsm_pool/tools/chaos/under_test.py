@@ -37,6 +37,10 @@ class PoolUnderTest(LocalPool):
         super().__init__(directory)
         self.replacement_limit_resets: dict[int, float] = {}
         """When each partition's replacement rate limit will have fully reset (real_clock.monotonic)."""
+        self.replaced_at: dict[int, float] = {}
+        """When the controller last replaced each partition by itself (real_clock.monotonic)."""
+        self.drained: set[int] = set()
+        """The partitions that a fault has drained, and that are not resumed yet."""
         self.power_cuts: list[float] = []
         """The monotonic times of simulated power cuts, at which the pool's disk lost unsynced writes."""
         self.faults_overlap = False
@@ -94,6 +98,11 @@ class PoolUnderTest(LocalPool):
 
     @property
     def files(self) -> Path:
+        return self.directory
+
+    @property
+    def controller_machine(self) -> Path:
+        """The data directory of the machine that runs the controller."""
         return self.directory
 
     def supervisor(self) -> int | None:

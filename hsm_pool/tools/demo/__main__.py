@@ -59,6 +59,8 @@ class Demo(Scenario):
             patch_figures = self._maintain(workload, version)
             workload.pause_seconds = 0.0
             kill_figures = self._kill_one(workload)
+            workload.pause_seconds = _MAINTENANCE_PAUSE_SECONDS
+            repair_ms = self._lose_one_disk(workload)
         finally:
             workload.stop()
         self._report_load(workload)
@@ -77,6 +79,7 @@ class Demo(Scenario):
             "operations_unknown": workload.crypto.unknown + workload.writes.unknown,
             "acknowledged_writes_lost": len(lost),
             **kill_figures,
+            "repair_ms": repair_ms,
             "unlock_ms": unlock_ms,
             **patch_figures,
             "disk_recovery_ms": disk_recovery_ms,
@@ -88,7 +91,7 @@ class Demo(Scenario):
         repository = str(self._directory / "firmware")
         mhsm("firmware", "new-repository", "--output", repository, "--keys-output", str(self._firmware_keys))
         # A testing pool confirms a new image sooner.
-        self._pool.start("--testing", "--firmware-repository", repository)
+        self._pool.start("--testing", "--auto-heal", "--firmware-repository", repository)
         self.say("started an attended pool: three partitions, three store members, the fabric controller")
         domain = Domain.with_new_officers(self._directory)
         self._pool.activate(domain)
@@ -173,6 +176,18 @@ class Demo(Scenario):
             f"{figures['write_gap_ms']} ms for writes; partition {victim} healed after {heal_ms} ms"
         )
         return figures
+
+    def _lose_one_disk(self, workload: Workload) -> int:
+        """Delete a node's data under load. Return the milliseconds until the controller has replaced it."""
+        victim = random.Random(self._seed).randrange(3)  # noqa: S311 - not used for secrets
+        maintenance.lose_disk(self._pool, victim)
+        began = time.monotonic()
+        self.say(f"deleted the data of partition {victim} and its store member; nobody runs a command")
+        maintenance.await_repair(self._pool, victim)
+        repair_ms = _ms_since(began)
+        self._await_load(workload, "the repair")
+        self.say(f"the controller replaced node {victim} by itself after {repair_ms} ms, without officers")
+        return repair_ms
 
     def _await_load(self, workload: Workload, event: str) -> None:
         """Wait until the pool has acknowledged another signature and another write."""

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import json
+import shutil
 import threading
+import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from hsm_pool.data_directory.pool_files import node_directory
 from hsm_pool.limits import PARTITIONS
+from hsm_pool.partition.core.cluster.membership import INCARNATIONS_PER_ADMISSION
 from hsm_pool.tools.harness.attended_pool import AttendedPool
 from hsm_pool.tools.harness.local_pool import wait_for
 
@@ -59,6 +63,24 @@ def fail_over(pool: AttendedPool) -> tuple[int, int]:
     if holders != [moved["to"]]:
         raise RuntimeError(f"after the failover to partition {moved['to']}, the housekeepers are {holders}")
     return moved["from"], moved["to"]
+
+
+def lose_disk(pool: AttendedPool, index: int) -> None:
+    for name in ("store", "partition"):
+        # Errors are ignored, because the processes still run, and can create or remove a file meanwhile.
+        shutil.rmtree(node_directory(pool.directory, index) / name, ignore_errors=True)
+
+
+def await_repair(pool: AttendedPool, index: int) -> None:
+    """Wait until a new partition serves in place of a lost one, and the pool tolerates a failure again."""
+
+    def is_replaced() -> bool:
+        time.sleep(_POLL_SECONDS)  # each status costs a TLS handshake
+        status = pool.status(index)
+        return bool(status and status.fresh and status.incarnation >= INCARNATIONS_PER_ADMISSION)
+
+    wait_for(is_replaced, f"the replacement of partition {index}")
+    wait_for(lambda: pool.store_leader() is not None, "three working store members")
 
 
 def _reported(pool: AttendedPool, field: str) -> list[object]:

@@ -15,14 +15,13 @@ from typing import Final
 
 from hsm_pool.client import real_clock
 from hsm_pool.node.etcd import store_disk
-from hsm_pool.partition.core.cluster.membership import ADMISSION_MS, ADMISSIONS_AT_ONCE
 from hsm_pool.tools.chaos.faults.effects import cannot_write, have_exited
 from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault, not_injected
+from hsm_pool.tools.chaos.faults.replacements import needs_replaceable_partition, repair_of, replaceable
 from hsm_pool.tools.chaos.own_disk import own_disk_of
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
 from hsm_pool.tools.harness.local_pool import PARTITIONS
 
-_ADMISSION_SECONDS: Final = ADMISSION_MS / 1000
 _FIRST_PAGES_BYTES: Final = 2 * 4096
 _STRACE: Final = "strace"
 _TRACE_BYTES_MAX: Final = 64 * 1024
@@ -93,6 +92,7 @@ def _needs_strace(pool: PoolUnderTest) -> str:
 def _lose_disk(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     """Delete the data of a partition and its etcd member. The partition is replaced when the fault ends."""
     index = rng.choice(replaceable(pool) or PARTITIONS)
+    repair = repair_of(pool, index)
     node = Path(pool.connection.partitions[index].data_directory)
     agent = pool.send_signal(index, "node_agent", signal.SIGKILL)
     if agent is None:
@@ -100,7 +100,7 @@ def _lose_disk(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     deleted = sum(_empty(node / name) for name in ("partition", "store"))
     return ActiveFault(
         f"the disk of partition {index}",
-        repair=lambda: replace_partition(pool, index),
+        repair=repair,
         was_observed=lambda: deleted > 0 and have_exited([agent]),
     )
 
@@ -114,6 +114,7 @@ def _flip_store(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     could go unnoticed for a long time.
     """
     index = rng.choice(replaceable(pool) or PARTITIONS)
+    repair = repair_of(pool, index)
     table = Path(pool.connection.partitions[index].data_directory) / "store" / "member" / "snap" / "db"
     agent = pool.send_signal(index, "node_agent", signal.SIGKILL)
     if agent is None:
@@ -124,7 +125,7 @@ def _flip_store(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
             file.write(rng.randbytes(8))
     return ActiveFault(
         f"the database of store member {index}",
-        repair=lambda: replace_partition(pool, index),
+        repair=repair,
         was_observed=lambda: have_exited([agent]),
     )
 
@@ -132,6 +133,7 @@ def _flip_store(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
 def _damage_log(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     """Delete, empty or cut an etcd member's log, and kill the member alone, so that its agent restarts it."""
     index = rng.choice(replaceable(pool) or PARTITIONS)
+    repair = repair_of(pool, index)
     way = rng.choice(("deleted", "emptied", "cut"))
     node = Path(pool.connection.partitions[index].data_directory)
     segments = sorted(node.glob("store/member/wal/*.wal"))
@@ -151,23 +153,9 @@ def _damage_log(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     member = pool.send_signal(index, "store_member", signal.SIGKILL)
     return ActiveFault(
         f"the log of store member {index} ({way})",
-        repair=lambda: replace_partition(pool, index),
+        repair=repair,
         was_observed=lambda: have_exited([member]),
     )
-
-
-def replaceable(pool: PoolUnderTest) -> list[int]:
-    """Return the partitions that can be replaced now without exceeding the rate limit on replacements.
-
-    The limit allows a small burst of replacements, then one per hour.
-    """
-    needed = 2 if pool.faults_overlap else 1  # an interrupted replacement may be repeated
-    latest = real_clock.monotonic() + (ADMISSIONS_AT_ONCE - needed) * _ADMISSION_SECONDS
-    return [index for index in PARTITIONS if pool.replacement_limit_resets.get(index, 0.0) <= latest]
-
-
-def needs_replaceable_partition(pool: PoolUnderTest) -> str:
-    return "" if replaceable(pool) else "every partition has reached its replacement rate limit"
 
 
 def _empty(directory: Path) -> int:
@@ -180,17 +168,6 @@ def _empty(directory: Path) -> int:
             entry.unlink(missing_ok=True)
         deleted += not entry.exists()
     return deleted
-
-
-def replace_partition(pool: PoolUnderTest, index: int) -> None:
-    """Replace a partition as an operator would, retrying while other processes are still starting.
-
-    The partition is first drained (taken out of service), because it may still be serving requests through
-    the other etcd members even though its own member is down.
-    """
-    resets_at = max(pool.replacement_limit_resets.get(index, 0.0), real_clock.monotonic())
-    pool.replacement_limit_resets[index] = resets_at + _ADMISSION_SECONDS
-    pool.repair(("drain", str(index)), ("replace", str(index), "--yes"))
 
 
 def _full_disk(pool: PoolUnderTest, _: random.Random) -> ActiveFault:

@@ -20,6 +20,7 @@ def _drain_any(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     # The pool rejects a drain unless the other two partitions serve.
     affected = [index for index, status in enumerate(pool.statuses()) if not serves(status)]
     index = rng.choice(affected or PARTITIONS)
+    pool.drained.add(index)
     is_drained = drain(pool, index).returncode == 0
     return ActiveFault(
         f"partition {index}",
@@ -40,6 +41,7 @@ def drain(pool: PoolUnderTest, index: int) -> subprocess.CompletedProcess[str]:
 
 def resume(pool: PoolUnderTest, index: int, seconds: float = RECOVERY_SECONDS) -> None:
     pool.repair(("resume", str(index)), seconds=seconds)
+    pool.drained.discard(index)
 
 
 DRAINS = (

@@ -10,10 +10,10 @@ from functools import partial
 from typing import Final
 
 from hsm_pool.client.waiting import wait_until
-from hsm_pool.tools.chaos.faults.disks import needs_replaceable_partition, replace_partition, replaceable
 from hsm_pool.tools.chaos.faults.effects import STATUS_POLL_SECONDS, have_exited
 from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault, not_injected
 from hsm_pool.tools.chaos.faults.links import needs_hosts
+from hsm_pool.tools.chaos.faults.replacements import needs_replaceable_partition, repair_of, replaceable
 from hsm_pool.tools.chaos.on_hosts import SOURCES, PoolOnHosts
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
 from hsm_pool.tools.harness.local_pool import PARTITIONS, serves
@@ -78,12 +78,13 @@ def _lose_host(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     order = rng.sample(PARTITIONS, len(PARTITIONS))
     if rng.choice((False, True)):  # favor the hardest case: no peer can tell the host that it has run before
         order.sort(key=lambda host: host != index)
+    repair = repair_of(pool, index)
     outage = _outage(pool, order)
     pool.replace_disk(index, source)
     return replace(
         outage,
         victims=f"the disk of host {index} (restored from its {source}) and {outage.victims}",
-        repair=lambda: replace_partition(pool, index),
+        repair=repair,
     )
 
 
