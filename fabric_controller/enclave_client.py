@@ -42,7 +42,7 @@ REPLY_REFUSED: Final = "REPLY_REFUSED"
 _FIRMWARE_FAILURES: Final = {
     number: name.removeprefix("FIRMWARE_FAILURE_")
     for name, number in enclave_pb2.FirmwareFailure.items()
-    if number != enclave_pb2.FIRMWARE_FAILURE_UNSPECIFIED
+    if number not in {enclave_pb2.FIRMWARE_FAILURE_UNSPECIFIED, enclave_pb2.FIRMWARE_FAILURE_INVALID_POLICY}
 }
 """Other numbers are dropped like unknown fields, because a patch can install firmware that has more."""
 
@@ -250,6 +250,7 @@ class EnclaveClient:
             firmware_confirmed=reply.firmware_confirmed if reply.HasField("firmware_confirmed") else None,
             firmware_failure=_FIRMWARE_FAILURES.get(reply.firmware_failure),
             conditions={peer: _CONDITIONS[number] for peer, number in numbers if number in _CONDITIONS},
+            has_invalid_policy=reply.firmware_failure == enclave_pb2.FIRMWARE_FAILURE_INVALID_POLICY,
         )
 
 

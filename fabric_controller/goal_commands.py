@@ -312,11 +312,18 @@ def _submit_goal(
 
     ``document`` describes the goal in the JSON result, and ``done`` is the message to print on success.
     """
-    from fabric_controller.planner import canary_rollback
+    from fabric_controller.planner import canary_rollback, policy_blocker
     from fabric_controller.report import format_goal, partitions_of
 
     if dry_run:
         return _print_dry_run(settings, snapshot, goal, document, done, as_json=as_json)
+    if isinstance(goal, RollOut):
+        for view in map(snapshot.view, goal.partitions):
+            if view.serving and (blocker := policy_blocker(view)):
+                fail(
+                    blocker,
+                    "correct the error that the status names on that partition's machine\nmhsm status",
+                )
     with open_journal(settings) as journal, journal.exclusive() as work:
         if repair := _running_repair(work, goal):
             # The operator takes the repair over. Its replacement may already have been admitted.

@@ -61,6 +61,7 @@ class Status:
     """The name of an mhsm.enclave.v1.FirmwareFailure, without its prefix."""
     conditions: Mapping[int, Condition] = field(default_factory=dict)
     """By index, the other nodes whose agents have recently reported to this partition."""
+    has_invalid_policy: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,6 +10,7 @@ enforce this minimum themselves, and the planner also follows these rules:
 * A drained partition is resumed if fewer than two others are serving.
 * A patch drains or switches a partition only after the others have confirmed their firmware.
 * An image that has failed on one partition is not installed on another. This is checked before every step.
+* A partition is not drained for a restart or patch while its admission policy file is invalid.
 * A partition is replaced only while the etcd members of both other nodes work.
 
 Every command has a retry limit and backoff. Every wait has a timeout, after which the work halts with a
@@ -350,6 +351,8 @@ def _check_failure(view: PartitionView, goal: RollOut, work: Work, now_ms: int) 
 def _next_while_serving(
     goal: RollOut, snapshot: PoolSnapshot, view: PartitionView, work: Work, now_ms: int
 ) -> Decision:
+    if blocker := policy_blocker(view):
+        return Halt(blocker)
     if goal.changes_firmware:
         if not _has_succeeded(Verb.STAGE, view.index, work):
             # Stage before draining, so that rejected firmware causes no loss of capacity.
@@ -357,6 +360,13 @@ def _next_while_serving(
         if waiting := _wait_for_others(goal, snapshot, view, work, now_ms):
             return waiting
     return _attempt(Verb.DRAIN, view, work, now_ms)
+
+
+def policy_blocker(view: PartitionView) -> str:
+    """Return why a restart would start the partition with an outdated admission policy, or ""."""
+    if view.status is None or not view.status.has_invalid_policy:
+        return ""
+    return f"the admission policy of partition {view.index} is invalid, so a restart would not apply it"
 
 
 def _wait_for_others(

@@ -76,7 +76,7 @@ def read_files(connection: Connection) -> Files:
     servers = map(near_expiry, directory.glob("nodes/?/pki/client.crt"))
     return Files(
         directory,
-        damage.find_in_all_pools(directory),
+        [*damage.find_in_all_pools(directory), *damage.find_invalid_policies(directory)],
         firmware.read(directory),
         near_expiry(Path(connection.client_ca_file)),
         min(filter(None, servers), default=None),

@@ -13,6 +13,7 @@ from hsm_pool.common.azure import shared_files
 from hsm_pool.common.files import spare_files
 from hsm_pool.data_directory import nested_pools, node_settings
 from hsm_pool.data_directory.pool_files import (
+    ADMISSION_POLICY,
     INVENTORY,
     POOL_FORMAT,
     DirectoryRefused,
@@ -40,7 +41,7 @@ class Damage(NamedTuple):
     recovery: Recovery
     """REQUIRED instead of the kind's if this directory lacks what is needed to reissue the file."""
     error: str = ""
-    """Why a node's settings are invalid."""
+    """Why a file that users edit is invalid."""
     stops_other_nodes: bool = False
 
     @property
@@ -291,4 +292,23 @@ def find_in_all_pools(directory: Path) -> list[Damage]:
             if problem := _problem(pool / "pool.json", kind, entry, is_expected=True):
                 recovery = _recovery(pool, {}, "pool.json", kind, entry)
                 found.append(Damage(pool, "pool.json", problem, kind, recovery))
+    return found
+
+
+def find_invalid_policies(directory: Path) -> list[Damage]:
+    """Parse the admission policies of a pool and its nested pools. :func:`find` reports an empty file."""
+    kind = table.kind_of(ADMISSION_POLICY)
+    assert kind
+    found = []
+    for pool in (directory, *table.nested_pools(directory)):
+        file = pool / ADMISSION_POLICY
+        # Unlike Path.is_file, this returns False in a directory that the user cannot read.
+        if table.is_extension(pool) or not os.path.isfile(file):  # noqa: PTH113
+            continue
+        if _problem(file, kind, None, is_expected=False):
+            continue
+        from hsm_pool.partition.attestation import admission_policy  # slow, and few pools have a policy
+
+        if error := admission_policy.error_in(file):
+            found.append(Damage(pool, ADMISSION_POLICY, "damaged", kind, kind.recovery, error))
     return found

@@ -51,24 +51,67 @@ def default_document(security_version_floor: int | None = None, image: bytes | N
     return json.dumps(policy, indent=2)
 
 
-def own_policy(path: Path) -> ReleasePolicy | None:
-    """Read the pool's custom admission policy, or return None if neither the file nor its spare exists.
+def parse(document: bytes) -> ReleasePolicy:
+    """Parse the content of a policy file.
 
     Raises:
-        InvalidField: The file is not a valid policy. Its operators must be equals or greaterOrEquals.
-        OSError: The file cannot be read.
+        InvalidField: It is not a valid policy. Its operators must be equals or greaterOrEquals.
     """
-    for copy in spare_files.copies(path):
-        with suppress(FileNotFoundError), copy.open("rb") as stream:
-            document = stream.read(2 * limits.RELEASE_POLICY_BYTES_MAX + 1)  # allows for UTF-16
-            break
-    else:
-        return None
     try:
         text = decode(document)
     except UnreadableFile as error:
         raise InvalidField(f"{_LABEL}: {error}", field="release_policy") from None
     return release_policy.parse(text, release_policy.ADMISSION_OPERATORS, label=_LABEL)
+
+
+def own_policy(path: Path) -> ReleasePolicy | None:
+    """Read the pool's custom admission policy, or return None if neither the file nor its spare exists.
+
+    Raises:
+        InvalidField: The file is not a valid policy. The message names the file.
+        OSError: The file cannot be read.
+    """
+    for copy in spare_files.copies(path):
+        with suppress(FileNotFoundError):
+            return _read(copy)
+    return None
+
+
+def last_valid_policy(path: Path) -> ReleasePolicy | None:
+    """Like :func:`own_policy`, but return the policy that was in force before the file became invalid.
+
+    A partition starts with this one, so that a typing error does not keep a crashed partition down.
+    """
+    try:
+        return own_policy(path)
+    except InvalidField:
+        _, spare = spare_files.copies(path)
+        if not spare.exists():
+            return None  # the supervisor has not seen a valid policy
+        return _read(spare)
+
+
+def error_in(path: Path) -> str:
+    """Return why the policy file is invalid, or "" if it is valid or cannot be read."""
+    try:
+        parse(_read_bytes(path))
+    except InvalidField as error:
+        return error.message
+    except OSError:
+        return ""
+    return ""
+
+
+def _read(path: Path) -> ReleasePolicy:
+    try:
+        return parse(_read_bytes(path))
+    except InvalidField as error:
+        raise InvalidField(f"{error.message} ({path})", field="release_policy") from None
+
+
+def _read_bytes(path: Path) -> bytes:
+    with path.open("rb") as stream:
+        return stream.read(2 * limits.RELEASE_POLICY_BYTES_MAX + 1)  # allows for UTF-16
 
 
 def default_policy(

@@ -25,6 +25,7 @@ class Failure(Enum):
     CHANGED = 11
     TIMED_OUT = 12
     UNREADABLE = 13
+    INVALID_POLICY = 14
 
     def error(self, message: str) -> FirmwareRefused:
         return FirmwareRefused(message, failure=self.name)

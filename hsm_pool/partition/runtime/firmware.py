@@ -75,7 +75,7 @@ class PartitionFirmware:
 
         Raises:
             FirmwareRefused: The running image is below the minimum security version recorded on this node.
-            InvalidField: The pool's admission policy is invalid.
+            InvalidField: The pool's admission policy and its spare are both invalid.
         """
         self._index = settings.index
         self._settings = settings
@@ -83,7 +83,7 @@ class PartitionFirmware:
         self.failure = Failure.UNSPECIFIED
         """Why the latest update was rejected or rolled back."""
         self._verdicts = Verdicts(Path(locations.settings_of(settings).directory))
-        self._own_policy = admission.own_policy(Path(settings.admission_policy_file))
+        self._own_policy = admission.last_valid_policy(Path(settings.admission_policy_file))
         self._clock = clock
         self._confirmed = True
         self._served_since: float | None = None

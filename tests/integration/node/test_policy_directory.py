@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import shlex
 import shutil
 
 import pytest
@@ -33,6 +35,29 @@ def test_only_accepting_its_loss_removes_an_admission_policy(make_pool):
     assert "--accept-loss" in mhsm("up", *at, check=False).stderr
     mhsm("up", "--activate", "--accept-loss", ADMISSION_POLICY, *at)
     pool.await_states(["SERVING"] * 3)
+
+
+def test_a_typing_error_in_the_policy_is_reported_and_stops_no_partition(make_pool):
+    pool = make_pool(options=("--activate",))
+    at = ("--data-dir", str(pool.directory))
+    policy, spare = spare_files.copies(pool.directory / ADMISSION_POLICY)
+    valid = admission_policy.default_document()
+    policy.write_text(valid)
+    until(spare.exists, 30, "the spare")
+    policy.write_text(valid.replace(",", ",,", 1))
+    status = mhsm("status", *at, check=False)
+    assert f"{policy} is invalid" in status.stdout + status.stderr
+    assert "line 2" in status.stdout + status.stderr
+    restart = mhsm("fabric", "restart", "--all", *at, check=False)
+    assert restart.returncode == 1
+    assert "admission policy" in restart.stderr
+    mhsm("kill", "1", *at)
+    pool.await_states(["SERVING"] * 3)
+    assert spare.read_text() == valid
+    pool.down()
+    (remedy,) = json.loads(mhsm("up", "--json", *at, check=False).stderr.splitlines()[-1])["error"]["next"]
+    mhsm(*shlex.split(remedy)[1:])
+    assert spare_files.find(policy) is None
 
 
 def test_an_empty_node_gets_its_firmware_after_the_repository_has_expired(make_pool, tmp_path):

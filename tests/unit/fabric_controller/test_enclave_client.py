@@ -34,7 +34,15 @@ from cryptography.x509.oid import NameOID
 
 from fabric_controller import cli, enclave_client
 from fabric_controller.enclave_client import REPLY_REFUSED, EnclaveClient, EnclaveError
-from fabric_controller.observe import Failure, Observation, State, Status, initial_snapshot, observe
+from fabric_controller.observe import (
+    Condition,
+    Failure,
+    Observation,
+    State,
+    Status,
+    initial_snapshot,
+    observe,
+)
 from fabric_controller.settings import parse
 from fabric_controller.work import FIRMWARE_VERSION_MAX, INCARNATION_MAX, Verb
 from mhsm.enclave.v1 import enclave_pb2
@@ -212,6 +220,7 @@ def _observe(partitions: Partitions, ports: list[int], tmp_path: Path) -> dict[i
 
 
 GOOD = Status(State.SERVING, True, 2**64 - 1, 1, firmware_confirmed=None)
+_INVALID_POLICY = enclave_pb2.GetStatusResponse(firmware_failure=enclave_pb2.FIRMWARE_FAILURE_INVALID_POLICY)
 
 REPLIES: dict[str, tuple[Behaviour, Observation]] = {
     "contract": (_respond_with(_status_bytes()), GOOD),
@@ -220,6 +229,10 @@ REPLIES: dict[str, tuple[Behaviour, Observation]] = {
         Status(State.REPLACED, True, 2**64 - 1, 1, firmware_confirmed=None),
     ),
     "replaced, and serving": (_respond_with(_status_bytes(replaced=True)), GOOD),
+    "invalid policy": (
+        _respond_with(_status_bytes() + _INVALID_POLICY.SerializeToString()),
+        replace(GOOD, has_invalid_policy=True),
+    ),
     "unknown field": (_respond_with(_status_bytes() + _unknown_field(100)), GOOD),
     "too large": (_respond_with(_status_bytes() + _unknown_field(1000)), Failure("RESOURCE_EXHAUSTED")),
     "unknown enum number": (_respond_with(_status_bytes(state=99)), Failure(REPLY_REFUSED)),
@@ -591,3 +604,25 @@ def test_a_number_that_the_journal_cannot_store_is_rejected(partitions, tmp_path
         ports.append(partitions.start(_respond_with(reply)))
     observed = _observe(partitions, ports, tmp_path)
     assert observed == {0: replace(GOOD, **{field: maximum}), 1: Failure(REPLY_REFUSED)}
+
+
+@pytest.mark.parametrize("reports_conditions", [False, True])
+def test_only_firmware_that_reports_conditions_gets_the_state_of_healing(
+    reports_conditions, partitions, tmp_path
+):
+    """The firmware of 1.7 rejects a request with an unknown field."""
+    response = enclave_pb2.GetStatusResponse.FromString(_status_bytes())
+    if reports_conditions:
+        response.first_peer_condition = enclave_pb2.NODE_CONDITION_DATA_LOST
+    requests = []
+
+    def respond(request, _context):
+        requests.append(request)
+        return response.SerializeToString()
+
+    ports = [partitions.start(respond), partitions.start(_respond_with(_status_bytes()))]
+    with EnclaveClient(parse(_settings_text(partitions.authority, ports, tmp_path))) as client:
+        for _ in range(2):
+            status = client.get_status_of_all("READY")[0]
+    assert status.conditions == ({1: Condition.DATA_LOST} if reports_conditions else {})
+    assert [bool(request) for request in requests] == [False, reports_conditions]

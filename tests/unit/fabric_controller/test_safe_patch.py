@@ -80,6 +80,7 @@ def test_each_failure_has_its_own_explanation():
     known = {f"FIRMWARE_FAILURE_{failure.name}": failure.value for failure in failures.Failure}
     assert known == dict(enclave_pb2.FirmwareFailure.items())
     names = [None, *(failure.name for failure in failures.Failure if failure.value)]
+    names.remove("INVALID_POLICY")  # the controller's client reports it as has_invalid_policy
     refused = after(Verb.STAGE, REFUSED)
     reasons = {plan(pool(replace(OLD, firmware_failure=name), OLD, OLD), refused, 0).reason for name in names}
     assert len(reasons) == len(names)
@@ -241,3 +242,13 @@ def test_a_crashed_image_spreads_only_after_it_works_where_it_crashed():
     assert forecast(pool(OLD, OLD, OLD), PATCH, frozenset(), failed)[0] == ()
     assert forecast(pool(OLD, OLD, OLD), replace(PATCH, partitions=(2,)), frozenset(), failed)[1] == Done()
     assert forecast(pool(OLD, OLD, NEW), PATCH, frozenset(), failed)[1] == Done()
+
+
+@pytest.mark.parametrize("version", [0, 7])
+@pytest.mark.parametrize("index", range(3))
+def test_no_partition_is_drained_while_its_admission_policy_is_invalid(index, version):
+    statuses = [replace(OLD, has_invalid_policy=each == index) for each in range(3)]
+    steps, outcome = forecast(pool(*statuses), replace(PATCH, version=version), frozenset())
+    assert {step.partition for step in steps} == set(range(index))
+    assert isinstance(outcome, Halt)
+    assert f"admission policy of partition {index}" in outcome.reason

@@ -92,7 +92,7 @@ def _check_losses(directory: Path, accepted: Sequence[Path], found: list[damage.
     from hsm_pool.cli.pool.up import outdated_disk  # both are slow to import
     from hsm_pool.node.cloud import losses
 
-    by_path = {each.path.resolve(): each for each in found}
+    by_path = {each.path.resolve(): each for each in (*damage.find_invalid_policies(directory), *found)}
     chosen = []
     outdated_node = None
     for path in accepted:

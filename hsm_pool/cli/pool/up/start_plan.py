@@ -5,6 +5,7 @@ The checks exit on an error, and write nothing. Only :func:`applied` changes the
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -22,7 +23,7 @@ from hsm_pool.cli.pool.up.up_options import PaymentOptions, PoolOptions
 from hsm_pool.client import effects
 from hsm_pool.data_directory import cloud_settings, pool_files
 from hsm_pool.errors import InvalidField
-from hsm_pool.node.files import table
+from hsm_pool.node.files import damage, table
 from hsm_pool.node.process_control.process_facts import supervisor_process_id
 
 
@@ -126,7 +127,7 @@ def applied(directory: Path, losses: Losses, writes: Sequence[Write]) -> Iterato
 
 
 def _check_admission_policy(directory: Path) -> None:
-    """Exit if the admission policy file is invalid, because the partitions would fail to start."""
+    """Exit if the admission policy file is invalid, because the partitions would not apply it."""
     file = directory / pool_files.ADMISSION_POLICY
     if not file.exists():
         return
@@ -135,4 +136,5 @@ def _check_admission_policy(directory: Path) -> None:
     try:
         admission_policy.own_policy(file)
     except InvalidField as error:
-        fail(error.message, f"correct {file}, or remove it for the default")
+        accept = shlex.join(damage.accept_command([file]))
+        fail(error.message, f"correct the file, or return to the default policy:\n{accept}")

@@ -90,6 +90,9 @@ def parse(
         value = json.loads(
             data.decode(), object_pairs_hook=_reject_duplicates, parse_constant=_reject_constant
         )
+    except json.JSONDecodeError as error:
+        where = f"line {error.lineno}, column {error.colno}"
+        raise parser.invalid(f"must be valid JSON, but has a syntax error at {where}", "") from None
     except (ValueError, RecursionError):
         raise parser.invalid("must be valid JSON with no duplicate fields", "") from None
     return parser.policy(value)

@@ -13,6 +13,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from pathlib import Path
 
 import structlog
 
@@ -21,6 +22,7 @@ from hsm_pool.common.health.disk_reports import DiskReport
 from hsm_pool.common.health.fault_cause import FaultCause
 from hsm_pool.common.health.node_condition import NodeCondition
 from hsm_pool.errors import FirmwareRefused, InvalidField, Overloaded, PartitionReplaced, PartitionStarting
+from hsm_pool.partition.attestation import admission_policy
 from hsm_pool.partition.core.commands import (
     ActivateFirmware,
     Command,
@@ -104,6 +106,8 @@ class Commands:
                 failure = Failure.UNREADABLE
             elif partition.faults.fault:
                 failure = partition.faults.fault
+            elif status.state is PartitionState.SERVING and self._has_invalid_policy():
+                failure = Failure.INVALID_POLICY
         known = (
             status.state,
             partition.state_directory.incarnation,
@@ -123,6 +127,9 @@ class Commands:
             housekeeper=fresh and replica.peers.is_housekeeper(),
             replaced=self._index in replica.peers.half_replaced(),
         )
+
+    def _has_invalid_policy(self) -> bool:
+        return bool(admission_policy.error_in(Path(self._partition.settings.admission_policy_file)))
 
     def exchange_conditions(self, healing: int) -> list[NodeCondition]:
         """Record the controller's state of healing, and return the other nodes' conditions in index order."""

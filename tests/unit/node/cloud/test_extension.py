@@ -25,6 +25,7 @@ from hsm_pool.node.cloud import extension, extension_pool, local_cloud, losses
 from hsm_pool.node.provisioning import ports, region_state, stored_options, stored_rest_formats
 from hsm_pool.node.provisioning.layout import ExternalStore, NewPool, provision
 from hsm_pool.node.supervisor.admission_policy_spare import AdmissionPolicySpare
+from hsm_pool.partition.attestation import admission_policy
 from hsm_pool.partition.core.model import REFILL
 from hsm_pool.partition.firmware.slots import Slots
 from tests.support.extended_pool import store_extension
@@ -179,7 +180,7 @@ def test_later_policies_reach_the_extension(site: Site) -> None:
     with state.Store(primary / "token-issuer" / state.FILE).transaction() as resources:
         resources.first_pool_purge_protection = True
         resources.first_pool_network = {"publicNetworkAccess": "Disabled"}
-    for content in ("first", "the second"):
+    for content in map(admission_policy.default_document, (1, 22)):
         (primary / ADMISSION_POLICY).write_text(content)
         site.step()
         assert (directory / ADMISSION_POLICY).read_text() == content

@@ -108,6 +108,8 @@ class _FirmwareFailureEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Firmw
     """The running code cannot decode an authentic record. The partition is quarantined, and accepts a newer image.
     If the record is an object's version that a peer can read, the partition keeps serving.
     """
+    FIRMWARE_FAILURE_INVALID_POLICY: _FirmwareFailure.ValueType  # 14
+    """The admission policy file is invalid, so a restart would not apply it. The partition keeps serving."""
 
 class FirmwareFailure(_FirmwareFailure, metaclass=_FirmwareFailureEnumTypeWrapper):
     """Why a partition rejected or rolled back a firmware version."""
@@ -142,6 +144,8 @@ FIRMWARE_FAILURE_UNREADABLE: FirmwareFailure.ValueType  # 13
 """The running code cannot decode an authentic record. The partition is quarantined, and accepts a newer image.
 If the record is an object's version that a peer can read, the partition keeps serving.
 """
+FIRMWARE_FAILURE_INVALID_POLICY: FirmwareFailure.ValueType  # 14
+"""The admission policy file is invalid, so a restart would not apply it. The partition keeps serving."""
 Global___FirmwareFailure: _TypeAlias = FirmwareFailure  # noqa: Y015
 
 class _NodeCondition:
