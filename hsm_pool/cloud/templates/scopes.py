@@ -11,13 +11,12 @@ from hsm_pool.cloud.templates import placeholders
 from hsm_pool.cloud.templates.errors import TemplateError
 from hsm_pool.cloud.templates.signatures import ArgumentError, Function
 from hsm_pool.cloud.templates.values import redact, reveal
-from hsm_pool.common.azure import azure_hosts, azure_subscription
+from hsm_pool.common.azure import azure_hosts, azure_subscription, management_versions
 from hsm_pool.common.azure.resource_ids import ResourceId
 from hsm_pool.errors import InvalidField
 
 DEPLOYMENT_TYPE: Final = "Microsoft.Resources/deployments"
 _GROUP_TYPE: Final = "microsoft.resources/resourcegroups"
-_API_VERSION: Final = "2023-07-01"
 """The version that ``providers`` reports for every type."""
 _ENVIRONMENT: Final = {
     "name": "AzureCloud",
@@ -166,7 +165,8 @@ def _unknown(function: str, *arguments: Any) -> Any:
 def _provider(namespace: str, type_name: str = "") -> dict[str, Any]:
     unknown = _unknown("providers", namespace)
     if type_name:
-        return {"resourceType": type_name, "apiVersions": [_API_VERSION], "locations": unknown}
+        versions = management_versions.advertised(namespace)
+        return {"resourceType": type_name, "apiVersions": versions, "locations": unknown}
     return {"namespace": namespace, "registrationState": "Registered", "resourceTypes": unknown}
 
 

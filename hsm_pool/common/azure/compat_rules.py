@@ -242,6 +242,14 @@ API_VERSION: Final = CompatRule(
     "The versions listed in the azure-rest-api-specs repository, up to 2026-07-01-preview. Azure's response "
     "to an unpublished version has not been checked.",
 )
+NEWER_API_VERSION: Final = CompatRule(
+    "newer-api-version",
+    "Azure may have published this api-version after the simulator's release. The pool treats it like the "
+    "newest version that it knows, and may lack its new features.",
+    "Check that Azure has published the version. Upgrade the simulator if the program uses its new features.",
+    "The versions listed in the azure-rest-api-specs repository.",
+    notice=True,
+)
 API_FEATURES: Final = CompatRule(
     "api-features",
     "Azure rejects a feature that is newer than the request's api-version.",

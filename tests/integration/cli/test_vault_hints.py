@@ -107,13 +107,13 @@ def test_a_run_does_not_report_the_requests_of_another(pool, capsys) -> None:
         client = RestClient(pool, number % 3)
         agent = {"User-Agent": "sdk/1 " + variables.get("AZURE_HTTP_USER_AGENT", "")}
         assert client.call("GET", "/secrets", Host=f"{name}.vault.localhost", **agent).status == 403
-        assert client.call("GET", "/settings", version="2099-01-01", **agent).status == 200
+        assert client.call("GET", "/settings", version="2024-01-01", **agent).status == 200
     capsys.readouterr()
     run_report.explain_denials(connection, began_ms, own, temporary=False)
     printed = capsys.readouterr().err
     assert [name for name in environments if f"vault {name} was" in printed] == ["own", "nested", "untagged"]
     for run_id, count in ((own, 3), (other, 2), ("", 4)):
-        line = f"  {count}x Managed HSM: used api-version 2099-01-01"
+        line = f"  {count}x Managed HSM: used api-version 2024-01-01"
         assert line in run_report.summarize_findings(connection, began_ms, run_id)
 
 

@@ -368,7 +368,7 @@ def transfer_with_the_wrong_curve(azure: Azure, correct: bool) -> None:
 
 @case("api-version", 400)
 def unpublished_version(azure: Azure, correct: bool) -> None:
-    azure.secrets(api_version="2025-07-01" if correct else "2099-01-01").set_secret("db-password", VALUE)
+    azure.secrets(api_version="2025-07-01" if correct else "2024-01-01").set_secret("db-password", VALUE)
 
 
 @case("api-features", 400)

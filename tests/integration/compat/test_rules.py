@@ -37,6 +37,7 @@ each_case = pytest.mark.parametrize("case", CASES, ids=lambda case: case.rule)
 def test_every_rule_has_a_case() -> None:
     rules = [name for name, rule in RULES.items() if not rule.service]
     rules.remove("region-lag")  # needs two regions; see tests/integration/regions/test_replication.py
+    rules.remove("newer-api-version")  # a notice, which has its own test
     assert [case.rule for case in CASES] == rules
 
 
@@ -158,6 +159,15 @@ def test_a_notice_does_not_fail_the_check(azure: Azure) -> None:
     assert "1x Resource Manager: used it" in report
 
 
+@pytest.mark.parametrize("version", ["2026-07-01", "2027-01-01-preview", "2099-01-01"])
+def test_an_api_version_after_all_known_ones_is_a_notice_even_in_strict_mode(azure: Azure, version) -> None:
+    azure.enforce(*RULES)
+    azure.secrets(api_version=version).set_secret("db-password", VALUE)
+    assert azure.findings() == set()
+    notices = [(notice.rule, notice.message) for notice in azure.administrator.compat_report().notices]
+    assert notices == [("newer-api-version", f"used api-version {version}")]
+
+
 def test_a_failed_request_is_not_a_finding(azure: Azure) -> None:
     assert rejection(azure, "POST", "/keys/k/create", {"kty": "oct", "key_size": 7})[0] == 400
     assert azure.findings() == set()
@@ -237,7 +247,7 @@ def test_the_check_names_what_it_did_not_read(azure: Azure, monkeypatch: pytest.
 
 def test_the_report_merges_partitions_and_is_the_same_on_every_api(azure: Azure) -> None:
     def make_mistake(partition: int) -> None:
-        azure.secrets(partition, api_version="2099-01-01").set_secret("db-password", VALUE)
+        azure.secrets(partition, api_version="2024-01-01").set_secret("db-password", VALUE)
 
     make_mistake(0)
     first_ms = system_time_ms()
@@ -246,7 +256,7 @@ def test_the_report_merges_partitions_and_is_the_same_on_every_api(azure: Azure)
     make_mistake(1)
     make_mistake(2)
     (finding,) = azure.administrator.compat_findings()
-    assert (finding.vault, finding.message, finding.count) == (azure.vault, "used api-version 2099-01-01", 3)
+    assert (finding.vault, finding.message, finding.count) == (azure.vault, "used api-version 2024-01-01", 3)
     assert azure.administrator.compat_findings(since)[0].count == 2
     where = ("--data-dir", str(azure.pool.directory))
     over_http = RestClient(azure.pool, 1).call("GET", "/_mhsm/compat/findings", version="").value
@@ -277,7 +287,7 @@ def test_the_summary_of_a_run_does_not_ask_a_paused_partition(
     azure: Azure, monkeypatch: pytest.MonkeyPatch, paused: list[int]
 ) -> None:
     for partition in range(3):
-        azure.secrets(partition, api_version="2099-01-01").set_secret("db-password", VALUE)
+        azure.secrets(partition, api_version="2024-01-01").set_secret("db-password", VALUE)
     monkeypatch.setattr(run_report, "_paused_partitions", lambda _: paused)
     monkeypatch.setattr(run_report, "_FINDINGS_TIMEOUT_SECONDS", 60.0)
     report = run_report._fetch_findings(azure.pool.connection, 0, "")

@@ -23,7 +23,7 @@ from azure.keyvault.secrets import SecretClient
 
 url, credential = "https://kv1.vault.azure.net", EnvironmentCredential()
 names = [entry.name for entry in SecretClient(url, credential).list_properties_of_secrets()]
-value = SecretClient(url, credential, api_version="2099-01-01").get_secret(names[0]).value
+value = SecretClient(url, credential, api_version="2024-01-01").get_secret(names[0]).value
 token = credential.get_token("https://managedhsm.azure.net/.default").token
 denied = requests.get(f"{url}/secrets?api-version=7.6", headers={"Authorization": f"Bearer {token}"})
 
@@ -59,5 +59,5 @@ def test_a_temporary_strict_pool_enforces_rules_and_reports_the_findings_of_the_
     assert later_run == [0, ""]
     assert "mhsm: 3 Azure compatibility findings:\n" in done.stderr
     assert "1x Resource Manager: gave g the tag 'a/b'" in done.stderr
-    assert f"  1x kv1: used api-version 2099-01-01\n  Remedy: {RULES['api-version'].remedy}\n" in done.stderr
+    assert f"  1x kv1: used api-version 2024-01-01\n  Remedy: {RULES['api-version'].remedy}\n" in done.stderr
     assert "1x kv1: sent a token for https://managedhsm.azure.net instead of" in done.stderr

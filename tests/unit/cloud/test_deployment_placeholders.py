@@ -318,6 +318,7 @@ def test_functions_that_describe_the_cloud(cloud, monkeypatch):
         "roleDefinitions('key vault reader').id": role,
         "managementGroupResourceId('g', 'A.B/c', 'd')": f"{group}/providers/A.B/c/d",
         "providers('Microsoft.Web', 'sites').apiVersions[0]": "2023-07-01",
+        "providers('Microsoft.KeyVault', 'vaults').apiVersions[0]": "2026-12-01",
         "environment().graphAudience": "https://graph.windows.net/",
     }
     assert (

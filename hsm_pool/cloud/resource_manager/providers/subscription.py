@@ -9,9 +9,8 @@ from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import Response
 from hsm_pool.cloud.resource_manager import recorded_types
 from hsm_pool.cloud.resource_manager.fields import DEFAULT_LOCATION, location_name
-from hsm_pool.cloud.resource_manager.first_pool import API_VERSION
 from hsm_pool.cloud.resource_manager.provider import Access, ArmCall, ResourceType
-from hsm_pool.common.azure import azure_subscription
+from hsm_pool.common.azure import azure_subscription, management_versions
 from hsm_pool.common.azure.resource_ids import SUBSCRIPTION_TYPE
 
 REGIONS: Final = (
@@ -94,7 +93,11 @@ def _provider(call: ArmCall, namespace: str, type_names: Sequence[str]) -> Docum
         "namespace": namespace,
         "registrationState": "Registered",
         "resourceTypes": [
-            {"resourceType": name, "apiVersions": [API_VERSION], "locations": REGIONS}
+            {
+                "resourceType": name,
+                "apiVersions": management_versions.advertised(namespace),
+                "locations": REGIONS,
+            }
             # Not a field of Azure's: the console marks the types that have no effect.
             | ({} if f"{namespace}/{name}".lower() in simulated else {"recordedOnly": True})
             for _, _, name in own

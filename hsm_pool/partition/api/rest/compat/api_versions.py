@@ -43,16 +43,19 @@ _ROUTES: Final = (
 fragment occurs in a route's path applies.
 """
 
+ML_DSA: Final = "2026-05-01-preview"
 ALGORITHMS: Final[Mapping[str, str]] = {
     **dict.fromkeys(("HS256", "HS384", "HS512", "CKM_AES_KEY_WRAP", "CKM_AES_KEY_WRAP_PAD"), "7.6"),
-    **dict.fromkeys(("ML-DSA-44", "ML-DSA-65", "ML-DSA-87"), "2026-05-01-preview"),
+    **dict.fromkeys(("ML-DSA-44", "ML-DSA-65", "ML-DSA-87"), ML_DSA),
 }
 """The API version that introduced each algorithm. Algorithms that all versions support are not listed."""
 
 
 def check_route(version: str, path: str) -> Iterator[Violation]:
     """Yield a violation if Azure has not published this API version, or if the version lacks the route."""
-    if _rank(version) is None:
+    if _rank(version) == len(_PUBLISHED):
+        yield Violation(compat_rules.NEWER_API_VERSION, f"used api-version {version}", status=0)
+    elif _rank(version) is None:
         yield Violation(compat_rules.API_VERSION, f"used api-version {version}")
     for part, feature, first in _ROUTES:
         if f"{part}/" in f"{path}/":
@@ -68,5 +71,16 @@ def check_feature(version: str, feature: str, first: str, azure_text: str = "") 
         yield Violation(compat_rules.API_FEATURES, message, azure_text=azure_text)
 
 
+def is_at_least(version: str, first: str) -> bool:
+    """Return whether ``version`` has the features of the published version ``first``."""
+    rank = _rank(version)
+    return rank is not None and rank >= _RANKS[first]
+
+
 def _rank(version: str) -> int | None:
-    return _RANKS.get(version.partition("-")[0] if version.startswith("7.") else version)
+    """Return None for a version that Azure has not published. A date after all known ones ranks last."""
+    if version.startswith("7."):
+        return _RANKS.get(version.partition("-")[0])
+    if version not in _RANKS and version.removesuffix("-preview") >= _PUBLISHED[-1].removesuffix("-preview"):
+        return len(_PUBLISHED)
+    return _RANKS.get(version)
