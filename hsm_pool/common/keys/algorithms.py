@@ -182,10 +182,17 @@ def kind(key_type: KeyType, curve: Curve, size_bits: int) -> str:
     return f"{key_type.azure_name}-{_size(key_type, size_bits)}"
 
 
+def implied_by_key(key_type: KeyType, size_bits: int) -> str:
+    """Return the name of an AKP key's only algorithm, or "" for another type of key."""
+    names = (a.name for a in ALGORITHMS if key_type is KeyType.AKP and a.size_bits == size_bits)
+    return next(names, "")
+
+
 def _size(key_type: KeyType, size_bits: int) -> str:
     """Format a key size. For an AKP (ML-DSA or ML-KEM) key, include the name of the parameter set."""
-    sets = (a.name for a in ALGORITHMS if key_type is KeyType.AKP and a.size_bits == size_bits)
-    return " ".join([str(size_bits), *(f"({name})" for name in sets)])
+    if name := implied_by_key(key_type, size_bits):
+        return f"{size_bits} ({name})"
+    return str(size_bits)
 
 
 @lru_cache(maxsize=32)

@@ -31,6 +31,7 @@ from hsm_pool.partition.crypto.loaded_keys import ECKey, LoadedKey, MLDSAKey, ML
 GCM_NONCE_BYTES = 12
 GCM_TAG_BYTES = 16
 AES_BLOCK_BYTES = 16
+ML_DSA_CONTEXT_BYTES_MAX = 255
 _PKCS1V15_BYTES = 11
 """The minimum length of PKCS #1 v1.5 padding."""
 
@@ -126,6 +127,35 @@ def verify(key: LoadedKey, algorithm: Algorithm, digest: bytes, signature: bytes
             raise _unsupported(algorithm)
     except (LibraryInvalidSignature, ValueError):
         raise InvalidSignature from None
+
+
+def sign_message(key: LoadedKey, algorithm: Algorithm, message: bytes, context: bytes) -> bytes:
+    """Sign a whole message with pure ML-DSA (FIPS 204, 5.2).
+
+    Raises:
+        AlgorithmNotSupported: The algorithm is not ML-DSA.
+        InvalidField: The context is too long.
+    """
+    return _message_key(key, algorithm, context).private.sign(message, context)
+
+
+def verify_message(
+    key: LoadedKey, algorithm: Algorithm, message: bytes, context: bytes, signature: bytes
+) -> None:
+    """Verify a signature of :func:`sign_message`. Raise its errors, or InvalidSignature."""
+    public = _message_key(key, algorithm, context).public
+    try:
+        public.verify(signature, message, context)
+    except (LibraryInvalidSignature, ValueError):
+        raise InvalidSignature from None
+
+
+def _message_key(key: LoadedKey, algorithm: Algorithm, context: bytes) -> MLDSAKey:
+    if algorithm.scheme is not Scheme.ML_DSA or not isinstance(key, MLDSAKey):
+        raise _unsupported(algorithm)
+    if len(context) > ML_DSA_CONTEXT_BYTES_MAX:
+        raise InvalidField(f"context must have at most {ML_DSA_CONTEXT_BYTES_MAX} bytes", field="context")
+    return key
 
 
 def authentication_code(raw: SecretBytes, algorithm: Algorithm, message: bytes) -> bytes:

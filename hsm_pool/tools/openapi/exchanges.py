@@ -128,6 +128,10 @@ _NO_ADDITIONAL_DATA: Final = {
     "aad": text("Must be empty: key wrapping does not authenticate it", maxLength=0)
 }
 _ADDITIONAL: Final = base64url("Additional authenticated data; used by GCM only")
+_ML_DSA: Final = {
+    "context": base64url("ML-DSA's context, from api-version 2026-05-01-preview"),
+    "external_mu": base64url("ML-DSA's mu, which replaces alg, the message and the context"),
+}
 _ALGORITHM_OF_AKP: Final = "ML-DSA-65"
 _CONDITION: Final = {"authority": "https://attestation", "allOf": [{"claim": "type", "equals": "tee"}]}
 _RELEASE_POLICY: Final = {
@@ -244,18 +248,22 @@ _CRYPTOGRAPHY: Final = {
     ),
     "POST /keys/<name>/sign": _crypto(
         "Sign a digest",
-        {"alg": schemas.algorithms(_OP.SIGN), "value": base64url("The digest")},
-        None,
+        {},
+        {
+            "alg": schemas.algorithms(_OP.SIGN),
+            "value": base64url("The digest, or ML-DSA's message"),
+            **_ML_DSA,
+        },
         {"alg": "ES256", "value": _DIGEST},
     ),
     "POST /keys/<name>/verify": _crypto(
         "Verify a signature",
+        {"value": base64url("The signature")},
         {
             "alg": schemas.algorithms(_OP.VERIFY),
-            "digest": base64url("The signed digest"),
-            "value": base64url("The signature"),
+            "digest": base64url("The signed digest, or ML-DSA's message"),
+            **_ML_DSA,
         },
-        None,
         {"alg": "ES256", "digest": _DIGEST, "value": encode(bytes(64))},
         response=response_object(
             {

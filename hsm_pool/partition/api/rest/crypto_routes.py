@@ -6,13 +6,14 @@ Source: Azure Key Vault REST API, Keys: KeyOperationsParameters, KeySignParamete
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from enum import Enum, auto
 from typing import Final
 
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.partition.api.rest import key_documents as documents
 from hsm_pool.partition.api.rest import restrictions
 from hsm_pool.partition.api.rest.call import Response, RestCall, Route
-from hsm_pool.partition.api.rest.compat import contents
+from hsm_pool.partition.api.rest.compat import api_versions, contents
 from hsm_pool.partition.core.model import KeyOperation, ObjectVersion
 from hsm_pool.partition.services.keys.crypto import Ciphertext, EncryptedData, Plaintext, Use
 from hsm_pool.partition.services.registry import Services
@@ -20,6 +21,16 @@ from security_domain.encoding import encode
 
 _SERVICE: Final = "/mhsm.crypto.v1.CryptoService/"
 _KEYS: Final = ("/keys/<name>", "/keys/<name>/<version>")
+
+
+class _Form(Enum):
+    """What a request to sign or verify contains."""
+
+    DIGEST = auto()
+    MESSAGE = auto()
+    """For ML-DSA, the whole message and an optional context."""
+    EXTERNAL_MU = auto()
+    """For ML-DSA, the message representative, which the caller has computed."""
 
 
 class CryptoRoutes:
@@ -52,16 +63,34 @@ class CryptoRoutes:
     def _sign(self, request: RestCall) -> Response:
         body = request.fields()
         use = _use(request, body)
-        self._require(request, body, KeyOperation.SIGN, "value")
-        outcome = self._crypto.sign(request.call, use, [body.base64url("value")])
+        form = _signed_form(request, body, "value")
+        use.may_omit_algorithm = form is not _Form.DIGEST
+        if form is _Form.EXTERNAL_MU:
+            outcome = self._crypto.sign(request.call, use, [body.base64url("external_mu")])
+        else:
+            self._require(request, body, KeyOperation.SIGN, "value")
+            value = body.base64url("value")
+            if form is _Form.MESSAGE:
+                outcome = self._crypto.sign_message(request.call, use, value, body.base64url("context"))
+            else:
+                outcome = self._crypto.sign(request.call, use, [value])
         return _result_response(request, use, outcome.version, outcome.results[0])
 
     def _verify(self, request: RestCall) -> Response:
         body = request.fields()
-        item = body.base64url("digest"), body.base64url("value")
+        form = _signed_form(request, body, "digest")
+        field = "external_mu" if form is _Form.EXTERNAL_MU else "digest"
+        signed = body.base64url(field)
+        signature = body.base64url("value")
         use = _use(request, body)
-        self._require(request, body, KeyOperation.VERIFY, "digest", "value")
-        outcome = self._crypto.verify(request.call, use, [item])
+        use.may_omit_algorithm = form is not _Form.DIGEST
+        self._require(request, body, KeyOperation.VERIFY, field, "value")
+        if form is _Form.MESSAGE:
+            outcome = self._crypto.verify_message(
+                request.call, use, signed, body.base64url("context"), signature
+            )
+        else:
+            outcome = self._crypto.verify(request.call, use, [(signed, signature)])
         if request.call.vault:
             return Response({"value": outcome.results[0]})
         return Response({**_document(request, use, outcome.version, ""), "value": outcome.results[0]})
@@ -136,6 +165,27 @@ class CryptoRoutes:
                 raise body.field_error("must be set", name)
 
 
+def _signed_form(request: RestCall, body: JsonFields, field: str) -> _Form:
+    """Decide what a request signs or verifies. ``field`` is the one that has the digest or the message."""
+    algorithm = body.string("alg")
+    is_ml_dsa = algorithm.startswith("ML-DSA")
+    if not api_versions.is_at_least(request.api_version, api_versions.ML_DSA):
+        # Azure defines these versions without ML-DSA. Programs for release 1.7 send mu in the digest's field.
+        if is_ml_dsa and body.string("context"):
+            raise body.field_error(f"requires api-version {api_versions.ML_DSA} or later", "context")
+        return _Form.DIGEST
+    if "external_mu" in body:
+        for name in ("alg", field, "context"):
+            if name in body:
+                raise body.field_error("must not be set together with external_mu", name)
+        return _Form.EXTERNAL_MU
+    if is_ml_dsa or not algorithm:
+        return _Form.MESSAGE
+    if body.string("context"):
+        raise body.field_error("must not be set: only ML-DSA supports a context", "context")
+    return _Form.DIGEST
+
+
 def _additional_data(body: JsonFields) -> bytes:
     """Return the request's additional authenticated data (``aad``).
 
@@ -164,4 +214,5 @@ def _result_response(request: RestCall, use: Use, version: ObjectVersion, value:
 
 
 def _document(request: RestCall, use: Use, version: ObjectVersion, value: str) -> dict[str, str]:
-    return {"alg": use.algorithm, "kid": documents.key_url(request, version), "value": value}
+    algorithm = use.algorithm or request.call.record.algorithm
+    return {"alg": algorithm, "kid": documents.key_url(request, version), "value": value}

@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Generic, Protocol, TypeVar
 
 from hsm_pool import limits
@@ -61,6 +62,8 @@ class Use:
     key: ObjectReference
     algorithm: str
     """The algorithm's Azure name, such as RS256."""
+    may_omit_algorithm: bool = False
+    """Whether an empty name selects the only algorithm of an AKP key."""
 
 
 @dataclass(slots=True)
@@ -114,6 +117,23 @@ class Crypto:
             return True
 
         return self._run(call, use, KeyOperation.VERIFY, items, verify)
+
+    def sign_message(self, call: Call, use: Use, message: bytes, context: bytes) -> BatchResult[bytes]:
+        """Sign with ML-DSA. Unlike :meth:`sign`, this takes the message instead of its representative."""
+        sign = partial(operations.sign_message, context=context)
+        return self._run(call, use, KeyOperation.SIGN, [message], sign)
+
+    def verify_message(
+        self, call: Call, use: Use, message: bytes, context: bytes, signature: bytes
+    ) -> BatchResult[bool]:
+        def verify(key: LoadedKey, algorithm: Algorithm, item: bytes) -> bool:
+            try:
+                operations.verify_message(key, algorithm, item, context, signature)
+            except operations.InvalidSignature:
+                return False
+            return True
+
+        return self._run(call, use, KeyOperation.VERIFY, [message], verify)
 
     def encrypt(self, call: Call, use: Use, items: Batch[Plaintext]) -> BatchResult[EncryptedData]:
         def encrypt(key: LoadedKey, algorithm: Algorithm, item: Plaintext) -> EncryptedData:
@@ -203,8 +223,11 @@ class Crypto:
             algorithm = usable.algorithms.get(use.algorithm)
             if algorithm is None or version.not_before_ms or version.expires_ms:
                 key_use.check_use(version, operation, lambda: replica.clock.object_time_ms(call.deadline))
+                name = use.algorithm
+                if use.may_omit_algorithm and not name:
+                    name = algorithms.implied_by_key(payload.key_type, payload.size_bits)
                 algorithm = algorithms.find(
-                    use.algorithm, payload.key_type, payload.curve, payload.size_bits, operation
+                    name, payload.key_type, payload.curve, payload.size_bits, operation
                 )
                 if algorithm.name == use.algorithm:
                     usable.algorithms[use.algorithm] = algorithm
