@@ -11,13 +11,13 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TypeVar
 
-from hsm_pool.client import effects
 from hsm_pool.client.builders import backup_calls
 from hsm_pool.client.calls import Call
 from hsm_pool.client.locations import Location, local_path, open_location
 from hsm_pool.client.messages import request_id_or_new
 from hsm_pool.client.pool import Pool
 from hsm_pool.client.transport.outages import UNAVAILABLE_PARTITION
+from hsm_pool.common import effects
 from hsm_pool.errors import (
     BackupRefused,
     InvalidField,

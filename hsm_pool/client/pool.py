@@ -14,7 +14,7 @@ from typing import Any, Self, TypeVar, Unpack
 
 import grpc
 
-from hsm_pool.client import effects, key_names, real_clock, stubs
+from hsm_pool.client import key_names, real_clock, stubs
 from hsm_pool.client.calls import ATTEMPT_SECONDS, CALL_SECONDS, LEASE_PAUSE_SECONDS, LEASE_SECONDS, Call
 from hsm_pool.client.connection import Connection, load_running
 from hsm_pool.client.errors import PoolClosed, for_read, from_rpc
@@ -30,6 +30,7 @@ from hsm_pool.client.transport.token_cache import (
     TokenCache,
     is_asynchronous,
 )
+from hsm_pool.common import effects
 from hsm_pool.errors import MHSMError, NotFresh, Unauthenticated
 from mhsm.crypto.v1 import crypto_pb2
 

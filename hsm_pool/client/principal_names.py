@@ -41,7 +41,7 @@ def record(connection: Connection, name: str, declared_id: str = "") -> None:
             file.parent.mkdir(mode=0o700, exist_ok=True)
             if len(_files(file.parent)) < NAMES_MAX:
                 principal_id = declared_id or development_client.object_id(connection.pool_id, name)
-                write_atomically(file, principal_id.encode())
+                write_atomically(file, principal_id.encode(), is_cache=True)
 
 
 def load(connection: Connection) -> dict[str, str]:

@@ -12,8 +12,9 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any, Final, Literal
 
-from hsm_pool.client import effects, real_clock
+from hsm_pool.client import real_clock
 from hsm_pool.client.waiting import wait_until
+from hsm_pool.common import effects
 from hsm_pool.common.files.atomic_write import remove_durably, write_atomically
 from hsm_pool.common.files.regular_files import read_own_file
 from hsm_pool.data_directory import nested_pools

@@ -13,9 +13,10 @@ from typing import Any, Final
 from urllib.parse import urlencode, urlsplit
 
 from hsm_pool import limits
-from hsm_pool.client import effects, real_clock, tokens
+from hsm_pool.client import real_clock, tokens
 from hsm_pool.client.cloud_errors import CloudError
 from hsm_pool.client.connection import Connection, GatewayConnection
+from hsm_pool.common import effects
 from hsm_pool.common.azure import azure_hosts
 
 _TIMEOUT_SECONDS: Final = 60.0

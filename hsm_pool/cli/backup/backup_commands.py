@@ -30,11 +30,12 @@ from hsm_pool.cli.common.prompts import confirmed
 from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.common.terminal import echo, warn
 from hsm_pool.cli.keys.key_output import resource
-from hsm_pool.client import backups, effects
+from hsm_pool.client import backups
 from hsm_pool.client.builders import backup_calls
 from hsm_pool.client.connection import NoConnection, PoolElsewhere, PoolStarting
 from hsm_pool.client.locations import Location, local_path, open_location
 from hsm_pool.client.pool import Pool
+from hsm_pool.common import effects
 from hsm_pool.errors import NotActivated, PermissionDenied, RestoreState, Unauthenticated
 from hsm_pool.status import restores
 from hsm_pool.status.findings import as_text

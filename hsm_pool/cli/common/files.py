@@ -15,7 +15,6 @@ import click
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.output import OUTPUT_IS_TAKEN
 from hsm_pool.cli.common.terminal import write_exact
-from hsm_pool.client import effects
 from hsm_pool.common.files.atomic_write import write_new_file
 
 T = TypeVar("T", str, Path)
@@ -57,7 +56,6 @@ def write_new(path: Path, content: bytes, mode: int = 0o600) -> None:
         write_new_file(path, content, mode)
     except FileExistsError:
         fail(f"{path} exists and is not overwritten", "choose another name or move it away")
-    effects.record_change()
 
 
 def reject_stdout(context: click.Context, parameter: click.Parameter, value: T) -> T:  # noqa: ARG001

@@ -18,8 +18,8 @@ import click
 from hsm_pool.cli.common.exit_codes import FAILED, INTERRUPTED, Failure
 from hsm_pool.cli.common.suggestions import COMMAND, hint_lines
 from hsm_pool.cli.common.terminal import escape
-from hsm_pool.client import effects
 from hsm_pool.client.connection import NoClient, NoConnection
+from hsm_pool.common import effects
 from hsm_pool.data_directory.pool_files import DirectoryRefused
 from hsm_pool.errors import MHSMError
 from security_domain.errors import SecurityDomainError

@@ -26,7 +26,6 @@ from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.common.suggestions import given_data_directory, quote
 from hsm_pool.cli.common.terminal import echo, warn
-from hsm_pool.client import effects
 from hsm_pool.client.waiting import attempts
 from hsm_pool.common import timestamps
 from hsm_pool.common.files.file_locks import try_lock
@@ -109,8 +108,6 @@ def release(
     if repository is None and keys is None and development_firmware.is_available(pool):
         with _exclusive(pool / "pool.json"):
             created = development_firmware.create_if_missing(pool)
-    if created:
-        effects.record_change()
     repository = repository or _pools_repository(data_dir)
     keys = keys or _development_keys(repository, data_dir)
     with _exclusive(repository):

@@ -69,4 +69,4 @@ def write_authorities(file: Path, *pool_cas: Path) -> None:
         if certificate not in content:
             content += b"\n" + certificate
     if not file.is_file() or file.read_bytes() != content:
-        write_atomically(file, content, _FILE_MODE)
+        write_atomically(file, content, _FILE_MODE, is_cache=True)

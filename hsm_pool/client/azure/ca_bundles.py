@@ -76,7 +76,7 @@ class Bundles:
         # The pool's CA comes first, because keytool imports only the first certificate of a file.
         content = b"".join([*sorted(self._pool), *sorted(certificates - self._pool)])
         if read_trust_file(file) != content:
-            write_atomically(file, content, _FILE_MODE)
+            write_atomically(file, content, _FILE_MODE, is_cache=True)
 
     def _remove_oldest(self) -> None:
         """Make room for one bundle. A Java trust store has its bundle's hash, and is removed with it."""

@@ -13,6 +13,8 @@ from contextlib import contextmanager, suppress
 from itertools import takewhile
 from pathlib import Path
 
+from hsm_pool.common import effects
+
 _TEMPORARY_SUFFIX = ".new"
 _CONCURRENT_SYNCS = 16
 _WITHOUT_TMPFILE = {errno.EOPNOTSUPP, errno.EISDIR, errno.ENOENT}
@@ -20,10 +22,11 @@ _WITHOUT_TMPFILE = {errno.EOPNOTSUPP, errno.EISDIR, errno.ENOENT}
 _WITHOUT_LINKS = {errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS}
 
 
-def write_atomically(path: Path, content: bytes, mode: int = 0o600) -> None:
+def write_atomically(path: Path, content: bytes, mode: int = 0o600, *, is_cache: bool = False) -> None:
     """Replace a file atomically: it has either the old or the new content, even after a crash.
 
-    Threads and processes may write the same path concurrently; the last rename wins.
+    Threads and processes may write the same path concurrently; the last rename wins. A command that has
+    written only a cache has not changed anything; see ``effects``.
     """
     temporary = path.with_name(f"{path.name}.{secrets.token_hex(8)}{_TEMPORARY_SUFFIX}")
     descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | getattr(os, "O_BINARY", 0), mode)
@@ -36,6 +39,8 @@ def write_atomically(path: Path, content: bytes, mode: int = 0o600) -> None:
     except BaseException:
         temporary.unlink(missing_ok=True)
         raise
+    if not is_cache:
+        effects.record_local_change()
     fsync_path(path.parent)
 
 
@@ -60,6 +65,7 @@ def write_new_file(path: Path, content: bytes, mode: int = 0o600) -> None:
         with _temporary_file(path, directory, mode) as (descriptor, source):
             _write_and_sync(descriptor, content, path)
             _link(source, path, directory)
+            effects.record_local_change()
         os.fsync(directory)
     finally:
         os.close(directory)
@@ -73,6 +79,7 @@ def publish(temporary: Path, target: Path) -> None:
     with ThreadPoolExecutor(_CONCURRENT_SYNCS) as threads:  # concurrent syncs share journal commits
         list(threads.map(fsync_path, [temporary, *paths]))
     temporary.rename(target)
+    effects.record_local_change()
     fsync_path(target.parent)
 
 
@@ -89,6 +96,7 @@ def remove_durably(path: Path) -> None:
     """Delete a file if it exists."""
     with suppress(FileNotFoundError):
         path.unlink()
+        effects.record_local_change()
         fsync_path(path.parent)
 
 
@@ -144,6 +152,7 @@ def _write_on_windows(path: Path, content: bytes) -> None:
         with hidden.open("xb") as file:
             _write_and_sync(file.fileno(), content, path)
         os.link(hidden, path)
+        effects.record_local_change()
     finally:
         hidden.unlink(missing_ok=True)
 

@@ -21,6 +21,7 @@ from hsm_pool.client.connection import (
     load_connection,
 )
 from hsm_pool.client.waiting import attempts
+from hsm_pool.common import effects
 from hsm_pool.node.process_control import pidfd
 from hsm_pool.node.process_control.processes import HIDDEN, state_of
 
@@ -134,7 +135,10 @@ def signal_descendant(process_id: int, number: signal.Signals, supervisor: int |
     """Like :func:`signal_own`, for a caller that has already identified the supervisor."""
     if supervisor is None:
         return False
-    return pidfd.signal_if(process_id, number, lambda: _descends_from(process_id, supervisor))
+    was_sent = pidfd.signal_if(process_id, number, lambda: _descends_from(process_id, supervisor))
+    if was_sent:
+        effects.record_local_change()
+    return was_sent
 
 
 def stop_pool(directory: Path) -> None:

@@ -90,7 +90,7 @@ def locked() -> Iterator[Reservations]:
         if usable:
             with suppress(OSError):
                 entries = list(map(vars, reservations.entries))  # asdict would copy each port number
-                write_atomically(directory / _FILE, json.dumps(entries).encode())
+                write_atomically(directory / _FILE, json.dumps(entries).encode(), is_cache=True)
 
 
 def _lock(directory: Path, stack: ExitStack) -> None:

@@ -11,7 +11,7 @@ import click
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.suggestions import print_next_steps, quote, with_pool_options
 from hsm_pool.cli.common.terminal import echo, warn
-from hsm_pool.client import effects
+from hsm_pool.common import effects
 from hsm_pool.data_directory import cloud_settings
 from hsm_pool.node.files import damage, inventory
 from hsm_pool.node.files.table import Recovery

@@ -20,7 +20,7 @@ from hsm_pool.cli.pool.up.damaged_files import Losses
 from hsm_pool.cli.pool.up.pool_settings import Write
 from hsm_pool.cli.pool.up.settings_snapshot import SettingsSnapshot
 from hsm_pool.cli.pool.up.up_options import PaymentOptions, PoolOptions
-from hsm_pool.client import effects
+from hsm_pool.common import effects
 from hsm_pool.data_directory import cloud_settings, pool_files
 from hsm_pool.errors import InvalidField
 from hsm_pool.node.files import damage, table
@@ -109,7 +109,7 @@ def applied(directory: Path, losses: Losses, writes: Sequence[Write]) -> Iterato
         yield
         return
     snapshot = SettingsSnapshot(directory)
-    is_restored = False
+    had_changed = effects.has_changed()
     try:
         for write in writes:
             write()
@@ -118,12 +118,9 @@ def applied(directory: Path, losses: Losses, writes: Sequence[Write]) -> Iterato
         is_interrupted = isinstance(error, Failure) and error.exit_code == INTERRUPTED
         if not is_interrupted and supervisor_process_id(directory) is None:
             snapshot.restore()
-            is_restored = True
+            effects.reset(has_changed=had_changed)
             warn("the start failed, so the previous settings were restored; repeat the options that you need")
         raise
-    finally:
-        if not is_restored:
-            effects.record_change()
 
 
 def _check_admission_policy(directory: Path) -> None:

@@ -41,8 +41,9 @@ from hsm_pool.cli.pool.up import (
 )
 from hsm_pool.cli.pool.up.supervisor_launcher import SupervisorLauncher
 from hsm_pool.cli.pool.up.up_options import SECRET_VARIABLE, CloudOptions, PaymentOptions, PoolOptions
-from hsm_pool.client import effects, region_files
+from hsm_pool.client import region_files
 from hsm_pool.client.connection import load_connection
+from hsm_pool.common import effects
 from hsm_pool.common.files.atomic_write import write_atomically
 from hsm_pool.common.health import starting
 from hsm_pool.data_directory import development_client, pool_files

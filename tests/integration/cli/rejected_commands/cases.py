@@ -130,17 +130,48 @@ ACTIVE_POOL = [
     ["mhsm-fabric patch 1 --no-wait"],
     ["mhsm-fabric drain 2", "mhsm-fabric replace 2 --yes --no-wait"],
 ]
+REAL_POOL = [
+    "mhsm az-setup",
+    "mhsm fault hold pause-partition --partition 1",
+    "mhsm fault release",
+    "mhsm kill 0 --signal CONT",
+    "mhsm down",
+]
+"""Commands that need real processes. They run in this order on one pool."""
 WITHOUT_CASE = {
-    "changes nothing, or writes one file as its last step": "list, list-deleted, show, show-deleted, "
-    "versions, status, report, history, help, pools, env, events, token, attest, openapi, audit *, crypto *, "
-    "backup check, ceremony verify, certificate download, certificate policy, certificate request, "
-    "secret get, firmware build, attestation, public-key, new-release-policy, key release, key secure-*, "
-    "component create, transcript, payment send, check-share, plan, restore-blob",
-    "makes one change, for which the in-process pool is not set up": "down, kill, reset, region *, rollback, "
-    "backup cancel, certificate merge, client renew, compat clear, fault *",
-    "works in steps, and keeps those that have succeeded": "deploy, ceremony run, setup",
-    "runs a program, a server or its own pool": "mhsm run, vault run, chaos, demo, rehearse, console, serve, "
-    "stdio, pytest-server",
-    "is an alias": "mhsm fabric, officers make",
+    "changes nothing, or writes one file as its last step": (
+        "mhsm access report, mhsm attest, mhsm audit prove, mhsm audit query, mhsm audit tail, "
+        "mhsm audit verify, mhsm audit verify-proof, mhsm backup check, mhsm backup status, "
+        "mhsm ceremony list, mhsm ceremony verify, mhsm certificate contact list, "
+        "mhsm certificate download, mhsm certificate issuer list, mhsm certificate issuer show, "
+        "mhsm certificate list, mhsm certificate list-deleted, mhsm certificate policy, "
+        "mhsm certificate request, mhsm certificate show, mhsm certificate versions, mhsm clock show, "
+        "mhsm compat report, mhsm crypto decrypt, mhsm crypto encrypt, mhsm crypto random, "
+        "mhsm crypto sign, mhsm crypto unwrap, mhsm crypto verify, mhsm crypto wrap, mhsm env, mhsm events, "
+        "mhsm fault list, mhsm firmware build, mhsm firmware list, mhsm help, mhsm key attestation, "
+        "mhsm key attestation-token, mhsm key list, mhsm key list-deleted, mhsm key new-release-policy, "
+        "mhsm key public-key, mhsm key release, mhsm key rotation-policy show, mhsm key secure-unwrap, "
+        "mhsm key secure-wrap, mhsm key show, mhsm key show-deleted, mhsm key verify-attestation, "
+        "mhsm key versions, mhsm openapi, mhsm payment component create, mhsm payment send, "
+        "mhsm payment status, mhsm payment transcript, mhsm policy report, mhsm pools, mhsm region status, "
+        "mhsm region wait, mhsm role assignment list, mhsm role assignment show, mhsm role definition list, "
+        "mhsm role definition show, mhsm secret get, mhsm secret list, mhsm secret list-deleted, "
+        "mhsm secret versions, mhsm security-domain check-share, mhsm security-domain plan, "
+        "mhsm security-domain restore-blob, mhsm security-domain status, mhsm status, mhsm token, "
+        "mhsm vault list, mhsm vault show, mhsm-fabric history, mhsm-fabric status"
+    ),
+    "makes one change, for which the in-process pool is not set up": (
+        "mhsm backup cancel, mhsm certificate merge, mhsm client renew, mhsm compat clear, mhsm region add, "
+        "mhsm region cut-link, mhsm region lag, mhsm region lose, mhsm region remove, "
+        "mhsm region restore-link, mhsm region start, mhsm region stop, mhsm reset, mhsm-fabric rollback"
+    ),
+    "works in steps, and keeps those that have succeeded": (
+        "mhsm ceremony run, mhsm deploy, mhsm pkcs11 setup, mhsm setup"
+    ),
+    "runs a program, a server or its own pool": (
+        "mhsm chaos, mhsm console, mhsm demo, mhsm pkcs11 serve, mhsm pkcs11 stdio, mhsm pytest-server, "
+        "mhsm rehearse, mhsm run, mhsm vault run, mhsm-fabric serve"
+    ),
+    "is an alias": ("mhsm fabric, mhsm officers make"),
 }
-"""Patterns for the end of each other command's name, by reason."""
+"""The full name of each other command, by reason."""

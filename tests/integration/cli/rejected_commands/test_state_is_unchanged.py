@@ -9,7 +9,6 @@ import shutil
 import socket
 import sys
 import uuid
-from fnmatch import fnmatchcase
 from pathlib import Path
 
 import pytest
@@ -26,7 +25,7 @@ from tests.integration.cli import outage_table
 from tests.integration.cli.rejected_commands import cases
 from tests.integration.cli.rejected_commands.variants import (
     GROUPS,
-    FullDisk,
+    DeniedOutput,
     create_unusable_files,
     find_command,
     run,
@@ -119,7 +118,7 @@ def check(begin, pool_state=dict):
                     )
                 words = begin()
                 before = state()
-    ended = run(words, FullDisk())
+    ended = run(words, DeniedOutput())
     assert changes(before, state()), f"the valid command must change something: {ended.stderr}"
     if ended.exit_code and ended.is_definite:
         problems.append(f"a failure after the change is definite: {ended.stderr}")
@@ -129,9 +128,9 @@ def check(begin, pool_state=dict):
 def test_every_command_has_a_case_or_a_reason():
     commands = {name for program, group in GROUPS.items() for name in command_names(group, program)}
     commands -= set(map(name_of, [[cases.UP], *cases.NEW_POOL, *cases.ACTIVE_POOL]))
-    patterns = [f"*{ending}" for endings in cases.WITHOUT_CASE.values() for ending in endings.split(", ")]
-    missing = [name for name in commands if not any(fnmatchcase(name, pattern) for pattern in patterns)]
-    assert not missing, f"add {sorted(missing)} to {cases.__file__}"
+    commands -= {name_of([line]) for line in cases.REAL_POOL}
+    exempt = [name for names in cases.WITHOUT_CASE.values() for name in names.split(", ")]
+    assert sorted(exempt) == sorted(commands), f"add a case or a reason to {cases.__file__}"
 
 
 def test_a_directory_in_the_place_of_an_exported_file_creates_no_pool(tmp_path):
@@ -304,3 +303,13 @@ def test_a_real_pool_starts_again_after_a_start_that_failed_on_an_option(make_po
             assert cloud_settings.load(pool.directory) == before
         assert "damaged" not in mhsm("up", "--data-dir", str(pool.directory)).stderr
     assert not pool.connection.payment
+
+
+@pytest.mark.pool
+@pytest.mark.full
+def test_commands_that_act_on_processes_are_not_definite_afterwards(make_pool, monkeypatch):
+    pool = make_pool(options=("--activate",))
+    monkeypatch.setenv("MHSM_DATA_DIR", str(pool.directory))
+    assert run(shlex.split("mhsm fault hold no-such-fault")).is_definite
+    for line in cases.REAL_POOL:
+        assert not run(shlex.split(line), DeniedOutput()).is_definite, line

@@ -102,10 +102,12 @@ class Ended(NamedTuple):
         return json.loads(self.stderr.splitlines()[-1])["error"]["definite"]
 
 
-class FullDisk(io.BytesIO):
+class DeniedOutput(io.BytesIO):
+    """Fails a command after its work, with an error that is definite unless the command knows better."""
+
     def write(self, content):
         if content:
-            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+            raise OSError(errno.EACCES, os.strerror(errno.EACCES))
         return 0
 
 
