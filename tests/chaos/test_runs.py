@@ -98,6 +98,15 @@ PLANS = {
         rate=100,
         seed=4,
     ),
+    "auto-heal": Plan(
+        ("keys", "writes", "cryptography"),
+        ("lost-disk", "kill-partition", "pause-partition"),
+        seconds=40,
+        every_seconds=1,
+        rate=100,
+        seed=4,
+        auto_heal=True,
+    ),
     "power": Plan(
         ("keys", "writes", "cryptography"),
         ("power-cut", "full-disk", "failing-sync"),

@@ -19,7 +19,7 @@ from hsm_pool.common import settings
 from hsm_pool.common.azure import region, rest_formats
 from hsm_pool.common.azure.cloud_identity import PURGE_PROTECTION_FILE
 from hsm_pool.common.files import spare_files
-from hsm_pool.data_directory import node_settings
+from hsm_pool.data_directory import auto_heal, node_settings
 from hsm_pool.data_directory.pool_files import ADMISSION_POLICY, PLATFORM_ROOT, DirectoryRefused
 from hsm_pool.node.cloud import extension, extension_pool, local_cloud, losses
 from hsm_pool.node.provisioning import ports, region_state, stored_options, stored_rest_formats
@@ -172,6 +172,13 @@ def test_changed_options_and_a_moved_directory_reach_the_extension(site: Site, t
     assert stored_rest_formats.load(site.files.extension) == rest_formats.LEGACY
     assert f"{tmp_path}/pool" not in (node / "partition.json").read_text() + (node / "node.json").read_text()
     assert (site.files.extension / "clients/application.key").is_file()
+
+
+@pytest.mark.parametrize("enabled", [False, True])
+def test_a_new_extension_heals_if_its_primary_does(site: Site, enabled: bool) -> None:
+    auto_heal.store(site.files.primary, enabled=enabled)
+    site.add()
+    assert auto_heal.is_enabled(site.files.extension) == enabled
 
 
 def test_later_policies_reach_the_extension(site: Site) -> None:
