@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from hsm_pool.node.disk_recovery.wal import crc32c
+from hsm_pool.node.etcd.wal import crc32c
 from hsm_pool.partition.backup import disk_copy
 from mhsm.etcd.v3 import rpc_pb2, wal_pb2
 from tests.support import member_logs
@@ -33,13 +33,21 @@ def transactions(pool):
     return requests
 
 
-def write_log(store, requests, indexes=None):
-    """Create a member that has only a log, in which nothing is marked as committed."""
+def write_log(store, requests, indexes=None, *, terms=None, commit=0):
+    """Create a member that has only a log. By default, it has one term and no commit index."""
+    indexes = indexes or range(1, len(requests) + 1)
+    terms = terms or [1] * len(requests)
+    messages = [
+        (2, wal_pb2.RaftEntry(term=term, index=index, data=request.SerializeToString()))
+        for index, term, request in zip(indexes, terms, requests, strict=True)
+    ]
+    if commit:
+        messages.append((3, wal_pb2.HardState(term=terms[-1], commit=commit)))
     records = []
     checksum = 0
-    for index, request in zip(indexes or range(1, len(requests) + 1), requests, strict=True):
-        data = wal_pb2.RaftEntry(index=index, data=request.SerializeToString()).SerializeToString()
+    for kind, message in messages:
+        data = message.SerializeToString()
         checksum = crc32c(data, checksum)
-        records.append(wal_pb2.WalRecord(type=2, crc=checksum, data=data).SerializeToString())
-    member_logs.append(store, *records)
+        records.append(wal_pb2.WalRecord(type=kind, crc=checksum, data=data).SerializeToString())
+    member_logs.append(store, *records, b"")  # an empty record has the zeros that end a segment
     return store

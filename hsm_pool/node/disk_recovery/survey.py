@@ -1,44 +1,23 @@
-"""Finds the disks at the operator's paths, and chooses the newest."""
+"""Reads the disks at the operator's paths, and chooses the newest."""
 
 from __future__ import annotations
 
 import os
-import re
-from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
 from hsm_pool.common.files.regular_files import open_regular_file
-from hsm_pool.data_directory.pool_files import node_directory
-from hsm_pool.limits import PARTITIONS
-from hsm_pool.node.disk_recovery import keyspace
-from hsm_pool.node.disk_recovery.keyspace import Unusable
-from hsm_pool.node.provisioning.layout import STORE_PREFIX
+from hsm_pool.node.disk_recovery import disks, sources
+from hsm_pool.node.disk_recovery.disks import Disk, NoData
+from hsm_pool.node.disk_recovery.keyspace import InUse, Unusable
 from hsm_pool.partition.backup import disk_copy
 from hsm_pool.partition.backup.disk_copy import DiskCopy
 
-_KEY: Final = re.compile(re.escape(STORE_PREFIX.encode()) + rb"([0-9a-f]{32})/([!-~]+)")
 _HEAD_FILE_BYTES_MAX: Final = 4096
 _CHOOSE: Final = "choose one disk with --recover-from"
-
-
-class _NoData(Unusable):
-    """Unlike a damaged disk, this one cannot have the newest changes."""
-
-
-@dataclass(frozen=True, slots=True)
-class Disk:
-    path: Path
-    problem: Unusable | None = None
-    pool_id: str = ""
-    sequence: int = 0
-    digests: dict[int, bytes] = field(default_factory=dict)
-    """Those of the transactions in its log ring, by sequence number."""
-    last_active_ms: int = 0
-    unreadable_bytes: int = 0
 
 
 def read_newest(
@@ -49,79 +28,77 @@ def read_newest(
     Raises:
         Unusable: No disk has data, or the operator must choose one.
     """
-    disks: list[Disk] = []
-    newest: tuple[Disk, DiskCopy] | None = None
-    for store in dict.fromkeys([store for path in paths for store in _find_stores(path)]):
-        try:
-            disk, copy = _read(store, pool_id)
-            if newest is None or disk.sequence > newest[0].sequence:
-                newest = (disk, copy)
-            del copy  # at most two disks are in memory
-        except Unusable as error:
-            disk = Disk(store, type(error)(*error.args))  # a traceback would retain the disk's content
-        disks.append(disk)
+    stores = dict.fromkeys([store for path in paths for store in sources.find_stores(path)])
+    found, newest = _read_all(stores, pool_id, {})
+    if overruled := _overruled(found):
+        del newest
+        found, newest = _read_all(stores, pool_id, overruled)
+    for disk in found:
         on_read(disk)
     if newest is None:
-        worst = min(disks, key=lambda disk: isinstance(disk.problem, _NoData))
-        raise Unusable(str(worst.problem))
+        worst = min(found, key=lambda disk: isinstance(disk.problem, NoData)).problem
+        if isinstance(worst, NoData | InUse):
+            raise Unusable(str(worst))
+        raise Unusable(f"{worst}. If no other disk or copy of this one is left, recover a backup")
     chosen, copy = newest
-    for disk in disks:
+    for disk in found:
         _require_included(disk, chosen)
     # A node without a store may still show how far the pool had come.
-    heads = [head for disk in disks for head in _saved_heads(disk.path, chosen.pool_id)]
+    heads = [head for disk in found for head in _saved_heads(disk.path, chosen.pool_id)]
     lacking = [sequence for sequence, digest in heads if _lacks(chosen, sequence, digest)]
     return chosen, DiskCopy(copy.pool_id, copy.values, max(lacking, default=0))
 
 
-def _find_stores(path: Path) -> list[Path]:
-    if path.is_file() or (path / "member").is_dir() or path.name == "store":
-        return [path]
-    nodes = [node_directory(path, index) for index in range(PARTITIONS)]
-    if stores := [node / "store" for node in nodes if node.is_dir()]:
-        return stores
-    if (path / "store").is_dir() or (path / "partition").is_dir():
-        return [path / "store"]
-    raise Unusable(
-        f"{path} has no disk of a pool: it must be a data directory, nodes/N or nodes/N/store in one, "
-        "or an etcd snapshot file"
-    )
+def _read_all(
+    stores: Iterable[Path], pool_id: str, overruled: Mapping[Path, int]
+) -> tuple[list[Disk], tuple[Disk, DiskCopy] | None]:
+    found = []
+    newest: tuple[Disk, DiskCopy] | None = None
+    for store in stores:
+        try:
+            disk, copy = disks.read(store, pool_id)
+            if store in overruled:
+                disk, copy = _without_overruled(disk, overruled[store]) or (disk, copy)
+            if newest is None or disk.sequence > newest[0].sequence:
+                newest = (disk, copy)
+            del copy  # only the newest disk stays in memory
+        except Unusable as error:
+            disk = Disk(store, type(error)(*error.args))  # a traceback would retain the disk's content
+        found.append(disk)
+    return found, newest
 
 
-def _read(store: Path, pool_id: str) -> tuple[Disk, DiskCopy]:
-    if store.is_file():
-        content = keyspace.read_database(store)
-    elif (store / "member").exists() and any((store / "member").iterdir()):  # an agent creates it empty
-        content = keyspace.read_member(store)
-    else:
-        raise _NoData(f"{store} has no etcd data (for an external etcd, use a snapshot file)")
-    pools: defaultdict[str, dict[str, bytes]] = defaultdict(dict)
-    for key, value in content.values.items():
-        if match := _KEY.fullmatch(key):
-            pools[match[1].decode()][match[2].decode()] = value
-    active = sorted(name for name, values in pools.items() if disk_copy.was_activated(values))
-    if not active and content.unreadable_bytes:
-        raise Unusable(f"{store} is damaged: its log is unreadable from before the pool's activation")
-    if not active:
-        raise _NoData(f"{store} has no activated pool")
-    if pool_id and pool_id not in active:
-        raise Unusable(f"{store} does not have pool {pool_id}, only {', '.join(active)}")
-    if not pool_id and len(active) > 1:
-        raise Unusable(f"{store} has several pools; choose one with --recover-pool-id: {', '.join(active)}")
-    pool_id = pool_id or active[0]
-    values = pools[pool_id]
-    head_key = f"{STORE_PREFIX}{pool_id}/{disk_copy.HEAD_KEY}".encode()
+def _overruled(found: Sequence[Disk]) -> dict[Path, int]:
+    """Return the Raft index from which a disk's entries were never committed, as another disk proves."""
+    overruled: dict[Path, int] = {}
+    for disk in found:
+        for other in found:
+            if other.pool_id == disk.pool_id and (index := disk.history.first_overruled(other.history)):
+                overruled[disk.path] = min(index, overruled.get(disk.path, index))
+    return overruled
+
+
+def _without_overruled(disk: Disk, index: int) -> tuple[Disk, DiskCopy] | None:
+    """Return None if that would drop no transaction, or one that was committed after all."""
     try:
-        copy = disk_copy.extract(pool_id, values, [value for key, value in content.unmet if key == head_key])
-    except disk_copy.Damaged as error:
-        raise Unusable(f"{store} is damaged: {error}") from None
-    sequence = copy.head.sequence
-    digests = disk_copy.log_digests(values, sequence)
-    active_ms = disk_copy.last_active_ms(values)
-    return Disk(store, None, pool_id, sequence, digests, active_ms, content.unreadable_bytes), copy
+        shorter, copy = disks.read(disk.path, disk.pool_id, index)
+    except Unusable:
+        return None
+    if shorter.sequence == disk.sequence:
+        return None
+    # The saved commit index can lag. A partition applies only committed entries, so if it has applied one of
+    # these, the other disk has a second history, such as one that began with restored images.
+    for sequence, digest in _saved_heads(disk.path, disk.pool_id):
+        if sequence > shorter.sequence and disk.digests.get(sequence) == digest:
+            return None
+    note = (
+        f"its transaction {shorter.sequence + 1} was never committed, as another disk shows, and is omitted"
+    )
+    return replace(shorter, notes=(*shorter.notes, note)), copy
 
 
 def _require_included(disk: Disk, chosen: Disk) -> None:
-    if isinstance(disk.problem, _NoData):
+    if isinstance(disk.problem, NoData):
         return
     if disk.problem:
         raise Unusable(
@@ -139,10 +116,7 @@ def _require_included(disk: Disk, chosen: Disk) -> None:
 
 def _saved_heads(store: Path, pool_id: str) -> list[tuple[int, bytes]]:
     """Return what the partition of the store's node has applied, if its file exists."""
-    store = store.resolve()
-    if store.match("member/snap/db"):
-        store = store.parents[2]
-    path = store.parent / "partition" / "head"
+    path = sources.node_of(store) / "partition" / "head"
     with suppress(OSError), os.fdopen(open_regular_file(path, os.O_RDONLY), "rb") as file:
         return disk_copy.saved_heads(file.read(_HEAD_FILE_BYTES_MAX), pool_id)
     return []

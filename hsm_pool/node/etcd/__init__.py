@@ -1,1 +1,1 @@
-"""Finds, installs and configures etcd."""
+"""Finds, installs and configures etcd, and reads its files."""

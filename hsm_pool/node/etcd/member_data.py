@@ -7,18 +7,19 @@ it without changing the data.
 
 from __future__ import annotations
 
-import mmap
 import os
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import BinaryIO, Final, NamedTuple
 
-from google.protobuf.empty_pb2 import Empty
 from google.protobuf.message import DecodeError
-from google.protobuf.unknown_fields import UnknownFieldSet
 
+from hsm_pool.common.files.regular_files import open_regular_file
 from hsm_pool.common.health.etcd_versions import OLDEST
+from hsm_pool.node.etcd import bolt, wal, wal_frames
+from mhsm.etcd.v3.wal_pb2 import ConfChange, InternalRaftRequest, RaftEntry, V2Request, WalRecord
 
 Minor = tuple[int, int]
 """A version without its patch number, such as (3, 5)."""
@@ -31,17 +32,10 @@ _SNAPSHOT_VERSION: Final = re.compile(rb'"Path":"/0/version"[^{}]{0,200}"Value":
 _CLUSTER_REQUEST: Final = re.compile(rb"/0/version|/0/members/|peerURLs|[\xa2\xaa]\x51")
 """Matches the v2 paths, a new member and the two v3 requests' tags, so few entries are parsed."""
 _CLUSTER_REQUEST_BYTES_MAX: Final = 1024
-_SET_VERSION: Final = 1300
-_SET_MEMBER: Final = 1301
-_ENTRY_RECORD: Final = 2
-_VARINT: Final = rb"[\x80-\xff]{0,9}[\0-\x7f]"
-_ENTRY_START: Final = re.compile(
-    rb"\0{4}[\0\x81-\x87]\x08\x02\x10%b\x1a%b(?:\x08\0)?(\x10%b\x18%b)" % ((_VARINT,) * 4)
-)
-"""Matches an entry from the fourth byte of its size, and captures its term and index. 3.7 omits the type."""
+_CONFIGURATION_ENTRY: Final = 1
 _PROBE_INTERVAL_BYTES: Final = 512 * 1024
 _PROBE_BYTES: Final = 4096
-_APPLIED_INDEX: Final = re.compile(rb"consistent_index(\0\0.{6})", re.DOTALL)
+_SNAPSHOT_BYTES_MAX: Final = 16 * 1024 * 1024
 
 
 class StoredVersion(NamedTuple):
@@ -70,32 +64,31 @@ def read(data_directory: Path, binary: Minor) -> StoredVersion | None:
     """
     try:
         return _read(data_directory / "member", binary)
-    except (OSError, ValueError, LookupError, TypeError, DecodeError):
+    except (OSError, ValueError, DecodeError):
         return None
 
 
 def _read(member: Path, binary: Minor) -> StoredVersion | None:
-    v2 = _UNSET  # the version in etcd's v2 store, which is all that 3.4 reads
+    snapshot_index, v2 = _newest_snapshot(member)  # the version in the v2 store is all that 3.4 reads
     newest = _UNSET
-    snapshot_index = 0
-    if snapshot := max(member.glob("snap/*.snap"), default=None):
-        snapshot_index = _index_in_name(snapshot)
-        with _mapped(snapshot) as content:
-            if match := _SNAPSHOT_VERSION.search(content):
-                v2 = _minor(match[1])
     last_v3_index = 0
     has_v2_requests = False
     added: dict[int, int] = {}
-    for index, request in _cluster_requests(member / "wal", snapshot_index):
-        has_v2_requests |= request.get(2) == b"PUT"  # Request.Method
-        if request.get(3) == b"/0/version":  # Request.Path and Request.Val
-            v2 = max(v2, _minor(request[4]))
-        if isinstance(request.get(3), int):  # ConfChange.NodeID
-            added[request[3]] = index
-        if _SET_VERSION in request:
-            newest = max(newest, _minor(_fields(request[_SET_VERSION])[1]))
-        if request.keys() & {_SET_VERSION, _SET_MEMBER}:
-            last_v3_index = max(last_v3_index, index)
+    for entry in _cluster_entries(member.parent, snapshot_index):
+        if entry.type == _CONFIGURATION_ENTRY:
+            added[ConfChange.FromString(entry.data).node_id] = entry.index
+            continue
+        v2_request = V2Request.FromString(entry.data)
+        if v2_request.method == b"PUT":
+            has_v2_requests = True
+            if v2_request.path == b"/0/version":
+                v2 = max(v2, _minor(v2_request.value))
+            continue
+        request = InternalRaftRequest.FromString(entry.data)
+        if request.HasField("cluster_version_set"):
+            newest = max(newest, _minor(request.cluster_version_set.version))
+        if request.HasField("cluster_version_set") or request.HasField("cluster_member_attr_set"):
+            last_v3_index = max(last_v3_index, entry.index)
     newest = max(newest, v2)
     if has_v2_requests and binary >= _NO_V2_REQUESTS_SINCE:
         return StoredVersion(newest, opens=False, intermediate=V3_REQUESTS_SINCE)
@@ -107,45 +100,69 @@ def _read(member: Path, binary: Minor) -> StoredVersion | None:
         return StoredVersion(newest, opens=True, is_upgradable=not _adds_member_again(member, added))
     if binary != (3, 4):
         return StoredVersion(newest, newest <= binary)
-    if last_v3_index and last_v3_index > _applied_index(member):
+    if last_v3_index and last_v3_index > _stored_applied_index(member):
         return StoredVersion(max(newest, V3_REQUESTS_SINCE), opens=False)
     return StoredVersion(newest, v2 <= binary)
 
 
-def _cluster_requests(log: Path, after: int) -> Iterator[tuple[int, dict[int, Any]]]:
-    """Yield the Raft index and fields of the requests that may change the cluster's version or members."""
-    for file in sorted(log.glob("*.wal"), reverse=True):
-        for record in map(_fields, _matching_records(file, after)):
-            if record[1] != _ENTRY_RECORD:  # Record.type and Record.data
-                continue
-            entry = _fields(record[3])
-            if entry[3] > after:  # Entry.Index and Entry.Data
-                yield entry[3], _fields(entry.get(4, b""))
-        if _index_in_name(file) <= after:
+def _newest_snapshot(member: Path) -> tuple[int, Minor]:
+    """Return its Raft index, and the version in its v2 store."""
+    snapshot = max(member.glob("snap/*.snap"), default=None)
+    if snapshot is None:
+        return 0, _UNSET
+    with _open(snapshot) as file:
+        match = _SNAPSHOT_VERSION.search(file.read(_SNAPSHOT_BYTES_MAX))
+    return wal_frames.index_in_name(snapshot), _minor(match[1]) if match else _UNSET
+
+
+def _cluster_entries(store: Path, after: int) -> Iterator[RaftEntry]:
+    """Yield the entries that may change the cluster's version or members."""
+    if not (store / "member" / "wal").exists():
+        return
+    for segment in reversed(wal_frames.segments(store)):
+        for entry in map(_entry, _matching_records(segment, after)):
+            if entry.index > after:
+                yield entry
+        if wal_frames.index_in_name(segment) <= after:
             return
 
 
-def _matching_records(file: Path, after: int) -> Iterator[bytes]:
-    with _mapped(file) as content:
-        start = _tail_offset(content, after) + 8
-        # A record follows its 56-bit size, and is padded to eight bytes. The rest of the file is zero.
-        while size := int.from_bytes(content[start - 8 : start - 1], "little"):
-            if size <= _CLUSTER_REQUEST_BYTES_MAX and _CLUSTER_REQUEST.search(content, start, start + size):
-                yield content[start : start + size]
-            start += size + -size % 8 + 8
+def _matching_records(segment: Path, after: int) -> Iterator[bytes]:
+    with _open(segment) as file:
+        for frame in wal_frames.frames(file, _tail_offset(file, after)):
+            if frame.record_bytes <= _CLUSTER_REQUEST_BYTES_MAX:
+                record = file.read(frame.record_bytes)
+                if _CLUSTER_REQUEST.search(record):
+                    yield record
 
 
-def _tail_offset(segment: mmap.mmap, after: int) -> int:
+def _tail_offset(file: BinaryIO, after: int) -> int:
     """Return the offset of a record that precedes all valid entries with an index above ``after``.
 
     A segment can hold 400,000 records and has no index, so this samples it from its end. In Raft, an entry
     replaces all earlier ones with a higher index.
     """
-    for probe in reversed(range(0, len(segment), _PROBE_INTERVAL_BYTES)):
-        match = _ENTRY_START.search(segment, probe, probe + _PROBE_BYTES)
-        if match and match.start() % 8 == 3 and _fields(match[1])[3] <= after:
-            return match.start() - 3
+    size = min(os.fstat(file.fileno()).st_size, wal_frames.SEGMENT_BYTES_MAX)
+    for probe in reversed(range(0, size, _PROBE_INTERVAL_BYTES)):
+        start = wal_frames.find_frame(file, probe, probe + _PROBE_BYTES)
+        if start is None:
+            continue
+        with suppress(DecodeError):
+            for frame in wal_frames.frames(file, start):
+                if frame.end > probe + _PROBE_INTERVAL_BYTES:
+                    break
+                index = _entry(file.read(frame.record_bytes)).index
+                if index > after:
+                    break
+                if index:
+                    return frame.offset
     return 0
+
+
+def _entry(content: bytes) -> RaftEntry:
+    """Return an empty entry for a record of another type."""
+    record = WalRecord.FromString(content)
+    return RaftEntry.FromString(record.data if record.type == wal.ENTRY_RECORD else b"")
 
 
 def _adds_member_again(member: Path, added: dict[int, int]) -> bool:
@@ -155,33 +172,25 @@ def _adds_member_again(member: Path, added: dict[int, int]) -> bool:
     """
     if not added:
         return False
-    applied = _applied_index(member)
-    with _mapped(member / "snap" / "db") as database:
-        return any(index > applied and database.find(b'"id":%d,' % key) >= 0 for key, index in added.items())
+    with _open(member / "snap" / "db") as file:
+        database = bolt.Database(file)
+        applied = applied_index(database)
+        return any(added.get(int(key, 16), 0) > applied for key, _ in database.items(b"members"))
 
 
-def _applied_index(member: Path) -> int:
-    """Return the last Raft index that is in the database. Free pages hold only earlier values."""
-    with _mapped(member / "snap" / "db") as database:
-        return max(map(int.from_bytes, _APPLIED_INDEX.findall(database)), default=0)
+def applied_index(database: bolt.Database) -> int:
+    """Return the last Raft index that is in the database."""
+    return int.from_bytes(dict(database.items(b"meta")).get(b"consistent_index", b"")[:8])
 
 
-def _mapped(file: Path) -> mmap.mmap:
+def _stored_applied_index(member: Path) -> int:
+    with _open(member / "snap" / "db") as file:
+        return applied_index(bolt.Database(file))
+
+
+def _open(file: Path) -> BinaryIO:
     # Another user may own the directory, so do not follow a link or wait for a pipe.
-    descriptor = os.open(file, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
-    try:
-        return mmap.mmap(descriptor, 0, access=mmap.ACCESS_READ)
-    finally:
-        os.close(descriptor)
-
-
-def _fields(message: bytes) -> dict[int, Any]:
-    fields: Any = UnknownFieldSet(Empty.FromString(message))
-    return {field.field_number: field.data for field in fields}
-
-
-def _index_in_name(file: Path) -> int:
-    return int(file.stem.partition("-")[2], 16)
+    return os.fdopen(open_regular_file(file, os.O_RDONLY), "rb")
 
 
 def _minor(version: bytes) -> Minor:

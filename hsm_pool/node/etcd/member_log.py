@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import ctypes
 import os
-import re
 import zlib
 from collections.abc import Callable
 from contextlib import suppress
@@ -19,13 +18,10 @@ from hsm_pool.common import logs
 from hsm_pool.common.files.atomic_write import fsync_path
 from hsm_pool.common.process.threads import WorkerPool
 from hsm_pool.node.etcd.disk_rule import LogMark
+from hsm_pool.node.etcd.wal_frames import SEGMENT_BYTES_MAX, frames, segment_number, segments
 
 _T = TypeVar("_T")
 _log = logs.ProblemLogger()
-_SEGMENT_NAME: Final = re.compile(r"[0-9a-f]{16}-[0-9a-f]{16}\.wal")
-_HEADER_BYTES: Final = 8
-_SEGMENT_BYTES_MAX: Final = 1024 * 1024 * 1024
-"""etcd begins a new segment after the first batch of records that passes 64 MB."""
 _CHUNK_BYTES: Final = 1024 * 1024
 _PR_SET_DUMPABLE: Final = 4
 
@@ -39,12 +35,13 @@ def includes(data_directory: Path, mark: LogMark | None) -> bool:
     try:
         segment = _newest_segment(data_directory)
         with _open(segment) as file:
-            if not _record_bytes(file.read(_HEADER_BYTES)):
+            if next(frames(file), None) is None:
                 return False
-            if mark is None or _number(segment) > mark.segment:
+            number = segment_number(segment)
+            if mark is None or number > mark.segment:
                 return True  # etcd verifies that each segment continues the previous one
             file.seek(0)
-            return _number(segment) == mark.segment and _checksum(file, mark.size_bytes, 0) == mark.checksum
+            return number == mark.segment and _checksum(file, mark.size_bytes, 0) == mark.checksum
     except PermissionError:  # this thread could not become the member's user
         return os.path.isdir(data_directory / "member" / "wal")  # noqa: PTH112 - it never raises
     except OSError:
@@ -57,7 +54,7 @@ def advance(data_directory: Path, mark: LogMark | None) -> LogMark | None:
     The mark excludes the last record, which etcd may still be writing.
     """
     segment = _newest_segment(data_directory)
-    start = LogMark(_number(segment), 0, 0)
+    start = LogMark(segment_number(segment), 0, 0)
     if mark and mark.segment > start.segment:
         return None
     if mark and mark.segment == start.segment:
@@ -77,12 +74,6 @@ def advance(data_directory: Path, mark: LogMark | None) -> LogMark | None:
     return LogMark(start.segment, end, checksum)
 
 
-def segments(data_directory: Path) -> list[Path]:
-    """Return the log's files, oldest first. Raise OSError."""
-    files = (data_directory / "member" / "wal").iterdir()
-    return sorted(path for path in files if _SEGMENT_NAME.fullmatch(path.name))
-
-
 def _newest_segment(data_directory: Path) -> Path:
     newest = max(segments(data_directory), default=None)
     if newest is None:
@@ -96,41 +87,18 @@ def _remove_old_repair_copies(data_directory: Path) -> None:
             copy.unlink()
 
 
-def _number(segment: Path) -> int:
-    return int(segment.name.partition("-")[0], 16)
-
-
 def _open(segment: Path) -> BinaryIO:
     # The member could have replaced the file with a pipe.
     return open(segment, "rb", opener=lambda path, flags: os.open(path, flags | os.O_NONBLOCK))
 
 
-def _record_bytes(header: bytes | None) -> int:
-    """Return a record's size with its header and padding, or 0 at the end of the log."""
-    if header is None or len(header) < _HEADER_BYTES:
-        return 0
-    size = int.from_bytes(header[:-1], "little")  # the last byte describes the padding
-    if size == 0:
-        return 0
-    return _HEADER_BYTES + size + -size % _HEADER_BYTES
-
-
 def _last_record_offset(file: BinaryIO, start: int) -> int:
-    last = start
-    offset = start
-    while offset < _SEGMENT_BYTES_MAX:
-        file.seek(offset)
-        size = _record_bytes(file.read(_HEADER_BYTES))
-        if size == 0:
-            break
-        last = offset
-        offset += size
-    return last
+    return max((frame.offset for frame in frames(file, start)), default=start)
 
 
 def _checksum(file: BinaryIO, size_bytes: int, checksum: int) -> int | None:
     """Continue a CRC-32 over the next bytes of a file. Return None if the file ends before them."""
-    remaining = min(size_bytes, _SEGMENT_BYTES_MAX)
+    remaining = min(size_bytes, SEGMENT_BYTES_MAX)
     while remaining:
         chunk = file.read(min(remaining, _CHUNK_BYTES))
         if not chunk:

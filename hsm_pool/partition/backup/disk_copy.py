@@ -21,6 +21,8 @@ from security_domain.errors import InvalidFile
 
 FORMAT: Final = 1
 HEAD_KEY: Final = chain.HEAD_KEY
+HEADER_KEY: Final = chain.HEADER_KEY
+FRESH_PREFIX: Final = chain.FRESH_PREFIX
 
 
 class Damaged(Exception):
@@ -80,7 +82,7 @@ def extract(pool_id: str, values: Mapping[str, bytes], seen_heads: Iterable[byte
 
 def _extract(pool_id: str, values: Mapping[str, bytes], seen_heads: Iterable[bytes]) -> DiskCopy:
     if not all(key in values for key in (chain.HEADER_KEY, chain.HEAD_KEY)):
-        raise Damaged("it lacks the pool's header or the head of its hash chain; is member/snap/db missing?")
+        raise Damaged("it lacks the pool's header or the head of its hash chain")
     needed = {key: values[key] for key in (chain.HEADER_KEY, chain.HEAD_KEY)}
     container.parse(record_pb2.PoolHeader.FromString(needed[chain.HEADER_KEY]).security_domain_file)
     head = record_pb2.Head.FromString(needed[chain.HEAD_KEY])

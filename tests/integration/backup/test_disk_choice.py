@@ -93,13 +93,15 @@ def test_a_torn_last_write_is_dropped_and_other_damage_is_reported(history, tmp_
     for sector in range(last + 512 - last % 512, len(content.rstrip(b"\0")), 512):
         for rest in (b"", bytes(512) + content[sector + 512 :]):
             segment.write_bytes(content[:sector] + rest)
-            assert read_newest([tmp_path])[0].sequence == 2
+            disk, _ = read_newest([tmp_path])
+            assert disk.sequence == 2
+            assert str(segment) in disk.warnings[0]
     for position in (*range(second, second + 7), *range(second + 16, last - 8, 97)):
         segment.write_bytes(content[:position] + bytes([content[position] ^ 0x40]) + content[position + 1 :])
         listed = []
         with suppress(Unusable):
             read_newest([tmp_path], on_read=listed.append)
-        assert "is damaged" in str(listed[0].problem) or listed[0].unreadable_bytes
+        assert "is damaged" in str(listed[0].problem) or listed[0].warnings
 
 
 def test_the_operator_chooses_if_a_disk_may_have_other_changes(history, api_pool, tmp_path):
@@ -110,7 +112,7 @@ def test_the_operator_chooses_if_a_disk_may_have_other_changes(history, api_pool
         "histories of .* differ": [history[0], rival(history[1])],
         "different pools": of_other_pool(history, api_pool),
         "does not continue its database": [history[0], *history[2:]],
-        "is member/snap/db missing": [renewal, *history[2:]],
+        "lacks the pool's header": [renewal, *history[2:]],
     }
     for number, (cause, requests) in enumerate(others.items()):
         for paths in itertools.permutations([good, write_log(tmp_path / str(number), requests)]):
@@ -130,8 +132,76 @@ def test_damage_that_hides_the_whole_pool_is_not_taken_for_an_empty_disk(history
     segment.write_bytes(content)
     (damaged / "member/snap").mkdir(exist_ok=True)
     (damaged / "member/snap/db").write_bytes(bytes(20_000))
-    with pytest.raises(Unusable, match="without that file"):
-        read_newest([damaged])
+    disk, _ = read_newest([good, damaged])
+    assert disk.sequence == len(history)
+    assert "the log was used instead" in disk.notes[0]
+
+
+@pytest.mark.parametrize("has_database", [False, True])
+def test_a_log_with_a_hole_is_not_complete(history, tmp_path, has_database):
+    """A member that has received a snapshot lacks the entries before it."""
+    empty = wal_pb2.InternalRaftRequest()
+    stores = [
+        write_log(tmp_path / "inside", [*history[:2], empty], [1, 2, 6000]),
+        write_log(tmp_path / "at the end", history[:2], commit=6000),
+    ]
+    for store in stores:
+        if has_database:
+            (store / "member/snap").mkdir()
+            (store / "member/snap/db").write_bytes(bytes(20_000))
+        with pytest.raises(Unusable, match=r"member/snap/db.*recover a backup"):
+            read_newest([store])
+
+
+def test_an_entry_is_dropped_only_if_another_disk_overrules_it(history, tmp_path):
+    """The former leader has one or two entries of term 1 from index 3. The other disk has others."""
+    empty = wal_pb2.InternalRaftRequest()
+    cases = itertools.product((3, 4), (2, 3), (1, 2), (2, 3, 4))
+    for number, (length, own_commit, term, commit) in enumerate(cases):
+        leader = write_log(tmp_path / f"leader-{number}", history[:length], commit=own_commit)
+        requests = [*history[:2], empty, rival(history[2])]
+        other = write_log(tmp_path / f"other-{number}", requests, terms=[1, 1, term, term], commit=commit)
+        for paths in itertools.permutations([leader, other]):
+            if own_commit < 3 <= commit and term > 1:
+                assert read_newest(paths)[0].path == other
+            else:
+                with pytest.raises(Unusable, match=r"histories of .* differ"):
+                    read_newest(paths)
+
+
+def test_an_entry_that_a_partition_has_applied_is_never_dropped(history, api_pool, tmp_path):
+    shutil.copytree(api_pool.directory / "nodes/0/partition", tmp_path / "node/partition")
+    first = write_log(tmp_path / "node/store", history, commit=2)
+    second = write_log(tmp_path / "other", [*history[:2], rival(history[2])], terms=[1, 1, 2], commit=3)
+    with pytest.raises(Unusable, match=r"histories of .* differ"):
+        read_newest([first, second])
+
+
+@pytest.mark.parametrize("version", ["3.4.0", "3.5.0", "3.6.0"])
+def test_an_older_etcd_applies_nested_puts_despite_a_full_quota(history, tmp_path, version):
+    nested = copy.deepcopy(history[2])
+    nested.txn.ClearField("success")
+    nested.txn.success.add().request_txn.success.extend(history[2].txn.success)
+    setting = wal_pb2.InternalRaftRequest(cluster_version_set={"version": version.encode()})
+    write_log(tmp_path, [setting, *history[:2], alarm("ACTIVATE"), nested])
+    assert read_newest([tmp_path])[0].sequence == 2 + (version < "3.6")
+
+
+@pytest.mark.parametrize("name", ["pool", "store"])
+def test_a_source_is_recognized_by_its_content(history, tmp_path, name):
+    outer = tmp_path / name
+    store = write_log(outer / "nodes/1/store", history[:2])
+    for own in ("hsms/other/nodes/0/store", "regions/other/nodes/0/store", "nodes/1/store.replaced-1"):
+        write_log(outer / own, history)
+    for source in (outer, store.parent, store):
+        assert read_newest([source])[0].path == store
+    for moved in (f"{name}/nodes/0/store", "machines/machine-2/nodes/2/store", "0/store"):
+        write_log(outer / moved, history)
+        with pytest.raises(
+            Unusable, match=f"{outer} is a pool's .* another one, {outer}/{moved.split('/')[0]}"
+        ):
+            read_newest([outer])
+        shutil.rmtree(outer / moved.split("/")[0])
 
 
 def test_one_of_several_pools_must_be_named(history, api_pool, tmp_path):

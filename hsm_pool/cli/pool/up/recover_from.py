@@ -17,7 +17,7 @@ from hsm_pool.data_directory import pool_files
 from hsm_pool.limits import PARTITIONS
 
 if TYPE_CHECKING:
-    from hsm_pool.node.disk_recovery.survey import Disk
+    from hsm_pool.node.disk_recovery.disks import Disk
 
 REASON: Final = "DISK_UNUSABLE"
 NEEDS_OFFICERS: Final = "--activate cannot recover a disk: the lost pool's officers must do that"
@@ -106,11 +106,10 @@ def _read(source: Source) -> Chosen:
         )
         echo(f"  {disk.path}: transaction {disk.sequence}{_last_active(disk)}", err=True)
         echo(f"    {words_of_digest(digest)}", err=True)
-        if disk.unreadable_bytes:
-            warn(
-                f"its log ends with {disk.unreadable_bytes} unreadable bytes: either damage hides later "
-                "changes, or a write was interrupted before it was acknowledged"
-            )
+        for note in disk.notes:
+            echo(f"    {note}", err=True)
+        for warning in disk.warnings:
+            warn(warning)
 
     echo("reading the last change of each disk", err=True)
     pool_id = (source.recover_pool_id or "").replace("-", "").lower()

@@ -7,7 +7,7 @@ import os
 
 import pytest
 
-from hsm_pool.node.etcd import member_log
+from hsm_pool.node.etcd import member_log, wal_frames
 from hsm_pool.node.etcd.member_log import MemberLog
 from tests.support import member_logs
 from tests.support.member_logs import append, record_offsets, segment_of
@@ -110,3 +110,11 @@ def test_a_log_that_is_truncated_during_the_read_is_not_marked(tmp_path, monkeyp
     assert member_log.advance(tmp_path, None)
     monkeypatch.setattr(member_log, "_open", ShrinkingFile)
     assert member_log.advance(tmp_path, None) is None
+
+
+@pytest.mark.parametrize("offset", [0, 8, 64 * 1024 - 8, 64 * 1024])
+def test_a_frame_is_found_only_at_a_multiple_of_eight(offset):
+    frame = (8).to_bytes(8, "little") + b"\x08\x02\x10"
+    for shift in range(8):
+        file = io.BytesIO(b"x" * (offset + shift) + frame)
+        assert wal_frames.find_frame(file, 0, 100_000) == (None if shift else offset)

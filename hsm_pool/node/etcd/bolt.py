@@ -21,8 +21,8 @@ _BUCKET: Final = struct.Struct("<Q8x")
 """The root page, or 0 if that page follows inline."""
 _BRANCH_FLAG: Final = 1
 _LEAF_FLAG: Final = 2
-_META_OFFSETS: Final = (0, 4096, 16_384, 65_536)
-"""The first two pages, for each page size that Linux uses."""
+_PAGE_SIZES: Final = tuple(1024 << shift for shift in range(15))
+"""The sizes that bbolt tries when it looks for the second meta page."""
 
 
 class UnknownFormat(ValueError):
@@ -30,12 +30,12 @@ class UnknownFormat(ValueError):
 
 
 class Database:
-    """The last committed transaction of a file. Damage raises ValueError or struct.error."""
+    """The last committed transaction of a file. Damage raises ValueError, if it is noticed at all."""
 
     def __init__(self, file: BinaryIO) -> None:
         self._descriptor = file.fileno()
         self._size = os.fstat(self._descriptor).st_size
-        metas = list(filter(None, map(self._meta, _META_OFFSETS)))
+        metas = list(filter(None, map(self._meta, (0, *_PAGE_SIZES))))
         if not metas:
             raise UnknownFormat
         _, self._page_size, root = max(metas)
@@ -46,7 +46,7 @@ class Database:
         if bucket not in self._buckets:
             return
         value = self._buckets[bucket]
-        (root,) = _BUCKET.unpack_from(value)
+        (root,) = _unpack(_BUCKET, value, 0)
         if root:
             yield from self._tree(root)
         else:
@@ -58,26 +58,29 @@ class Database:
         magic, version, page_size, root, transaction, checksum = _META.unpack(content)
         if (magic, version, checksum) != (_MAGIC, _VERSION, _fnv1a(content[:-8])):
             return None
+        if page_size not in _PAGE_SIZES or offset not in (0, page_size):
+            return None
         return transaction, page_size, root
 
     def _tree(self, root: int) -> Iterator[tuple[bytes, bytes]]:
         remaining = [root]
-        visited = set()
+        visited: set[int] = set()
         while remaining:
             number = remaining.pop()
-            if number in visited:
-                raise ValueError(f"page {number} is referenced twice")
-            visited.add(number)
             offset = number * self._page_size
             stated, flags, count, overflow = _PAGE.unpack(self._read(offset, _PAGE.size))
             if stated != number or flags not in (_BRANCH_FLAG, _LEAF_FLAG):
                 raise ValueError(f"page {number} has an invalid header")
             page = self._read(offset, (1 + overflow) * self._page_size)
+            numbers = range(number, number + 1 + overflow)
+            if not visited.isdisjoint(numbers):
+                raise ValueError(f"page {number} is referenced twice")
+            visited.update(numbers)
             if flags == _LEAF_FLAG:
                 yield from _leaf_items(page)
                 continue
             for position in reversed(range(count)):
-                remaining += _BRANCH.unpack_from(page, _PAGE.size + position * _BRANCH.size)
+                remaining += _unpack(_BRANCH, page, _PAGE.size + position * _BRANCH.size)
 
     def _read(self, offset: int, size: int) -> bytes:
         if offset + size > self._size:
@@ -86,13 +89,24 @@ class Database:
 
 
 def _leaf_items(page: bytes) -> Iterator[tuple[bytes, bytes]]:
-    _, _, count, _ = _PAGE.unpack_from(page)
+    _, _, count, _ = _unpack(_PAGE, page, 0)
+    end = _PAGE.size + count * _LEAF.size
     for position in range(count):
         element = _PAGE.size + position * _LEAF.size
-        offset, key_size, value_size = _LEAF.unpack_from(page, element)
+        offset, key_size, value_size = _unpack(_LEAF, page, element)
         key = element + offset
         value = key + key_size
-        yield page[key:value], page[value : value + value_size]
+        # The keys and values follow the elements without a gap, so this also detects a wrong count.
+        if key != end or value + value_size > len(page):
+            raise ValueError("a page's elements do not match its content")
+        end = value + value_size
+        yield page[key:value], page[value:end]
+
+
+def _unpack(layout: struct.Struct, content: bytes, offset: int) -> tuple[int, ...]:
+    if offset + layout.size > len(content):
+        raise ValueError("an element is outside its page")
+    return layout.unpack_from(content, offset)
 
 
 def _fnv1a(data: bytes) -> int:
