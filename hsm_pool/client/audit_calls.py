@@ -7,7 +7,7 @@ import json
 import os
 import secrets
 import shutil
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -119,9 +119,7 @@ def export_pool(pool: Pool, output: Path, root_file: Path | None, progress: Prog
         MHSMError: A partition failed to return its records.
         OSError: The directory cannot be written.
     """
-    building = output.with_name(f".{output.name}.new-{secrets.token_hex(4)}")
-    building.mkdir(mode=0o700)
-    try:
+    with building_export(output, root_file) as building:
         outages = Outages(entry.index for entry in pool.connection.partitions)
         recorded = _recorded_checkpoints(pool, outages)
         partitions = outages.available
@@ -133,20 +131,33 @@ def export_pool(pool: Pool, output: Path, root_file: Path | None, progress: Prog
             for partition in partitions:
                 directory = partition_directory(building, partition)
                 _export(pool, partition, content, directory, renamed, progress)
-        document = {
-            "format": 1,
-            "pool_id": pool.connection.pool_id,
-            "audit_checkpoints": recorded,
-            "missing_partitions": list(outages.errors),
-        }
-        (building / EXPORT_FILE).write_text(json.dumps(document) + "\n", encoding="utf-8")
+        describe_export(building, pool.connection.pool_id, recorded, list(outages.errors))
+    return partitions
+
+
+@contextlib.contextmanager
+def building_export(output: Path, root_file: Path | None) -> Iterator[Path]:
+    """Yield a temporary directory, which becomes ``output`` if the block succeeds."""
+    building = output.with_name(f".{output.name}.new-{secrets.token_hex(4)}")
+    building.mkdir(mode=0o700)
+    try:
+        yield building
         if root_file and root_file.is_file():
             shutil.copyfile(root_file, building / ROOT_FILE)
         publish(building, output)
     except BaseException:
         shutil.rmtree(building, ignore_errors=True)
         raise
-    return partitions
+
+
+def describe_export(directory: Path, pool_id: str, checkpoints: list[str], missing: list[int]) -> None:
+    document = {
+        "format": 1,
+        "pool_id": pool_id,
+        "audit_checkpoints": checkpoints,
+        "missing_partitions": missing,
+    }
+    (directory / EXPORT_FILE).write_text(json.dumps(document) + "\n", encoding="utf-8")
 
 
 def _export(

@@ -16,10 +16,12 @@ NOT_LASTING = {
         "pkcs11/server.py",
     ),
     "written again at each start": ("node/cloud/hosted_pools.py",),
+    "synced by audit_calls.building_export": ("cli/audit/stopped_logs.py",),
     "of no use once their processes have ended": (
         "cli/pool/programs/temporary_pool.py",
         "cloud/routing/isolated_runs.py",
         "cloud/isolation/",
+        "node/cloud/inherited_cloud.py",
         "partition/services/keys/external/external_key_identity.py",
         "seed/template_schema.py",
         "testing/plugin/image.py",

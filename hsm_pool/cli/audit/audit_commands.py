@@ -7,8 +7,8 @@ import tempfile
 import time
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import contextmanager
-from functools import partial
+from contextlib import ExitStack, contextmanager
+from dataclasses import asdict, replace
 from heapq import merge
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -17,6 +17,7 @@ import click
 from rich.console import Console
 from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn
 
+from hsm_pool.cli.audit import stopped_logs
 from hsm_pool.cli.audit.audit_files import (
     FILE_BYTES_MAX,
     load_root,
@@ -25,6 +26,7 @@ from hsm_pool.cli.audit.audit_files import (
     root_file,
 )
 from hsm_pool.cli.audit.audit_proof_commands import prove, verify_proof
+from hsm_pool.cli.audit.stopped_logs import StoppedLogs
 from hsm_pool.cli.common.exit_codes import UNREACHABLE, VERIFICATION, fail
 from hsm_pool.cli.common.files import refuse_existing
 from hsm_pool.cli.common.input_files import read_bounded
@@ -42,15 +44,17 @@ from hsm_pool.cli.common.terminal import echo, warn
 from hsm_pool.client import audit_calls
 from hsm_pool.client.audit_calls import EXPORT_FILE, ROOT_FILE, partition_directory
 from hsm_pool.client.audit_records import ReportDamage, parse_records
+from hsm_pool.client.errors import PoolUnreachable
 from hsm_pool.client.pool import Pool
 from hsm_pool.client.transport.outages import Outages
 from hsm_pool.common.audit.audit_record import TOKEN_PREFIX, AuditRecord
 from hsm_pool.data_directory import node_settings
 from hsm_pool.data_directory.pool_files import MACHINE_FORMAT
-from hsm_pool.errors import MHSMError
+from hsm_pool.errors import AvailabilityError, MHSMError, PoolLocked
 from hsm_pool.limits import AUDIT_PAGE_RECORDS_MAX, PARTITIONS
 from hsm_pool.partition.audit.checkpoint import Note
 from hsm_pool.partition.audit.files import parse_json
+from hsm_pool.partition.audit.query import Filter
 from hsm_pool.partition.audit.verify import Report, Verifier
 from mhsm.audit.v1 import audit_pb2
 
@@ -202,30 +206,26 @@ def query(
 ) -> None:
     """Show the audit records that match all filters, in time order.
 
-    With --json, print one object per line.
+    With --json, print one object per line. If the pool is stopped, the logs in its data directory are read.
     """
+    wanted = Filter(from_time, until_time, operation_name, identity, result_type or "", key_name)
     remaining = limit
-    with common.connect() as pool:
-        new_request = partial(
-            audit_pb2.QueryRecordsRequest,
-            from_time=from_time,
-            until_time=until_time,
-            operation_name=operation_name,
-            identity=full_identity(identity, pool.connection.pool_id),
-            key_name=key_name,
-            result_type=result_type or "",
-        )
-        outages = Outages(_partitions(pool, partition))
-
-        def read_log(index: int) -> Iterator[Entry]:
-            with _skip_if_unavailable(outages, index):
-                yield from read_entries(pool, index, new_request())
-
-        entries = merge(*map(read_log, outages.available), key=lambda entry: entry.record.time)
+    with ExitStack() as stack:
+        connection = None
+        if stopped := stopped_logs.find(common.data_dir):
+            pool_id = stopped.pool_id
+            logs = _stopped_entries(stopped, partition, wanted)
+        else:
+            pool = stack.enter_context(common.connect())
+            stack.enter_context(_with_hint_to_stop(common))
+            connection = pool.connection
+            pool_id = connection.pool_id
+            logs = _served_entries(pool, partition, wanted)
+        entries = merge(*logs, key=lambda entry: entry.record.time)
         if schema == "azure":
             from hsm_pool.cli.audit.azure_format import azure_lines  # only this schema needs the cloud
 
-            lines = azure_lines(pool.connection, (entry.record for entry in entries))
+            lines = azure_lines(pool_id, connection, (entry.record for entry in entries))
         else:
             lines = (_line(entry, as_json=common.as_json) for entry in entries)
         for line in lines:
@@ -238,19 +238,59 @@ def query(
         echo("mhsm: no record matches the filters", err=True)
 
 
+@contextmanager
+def _with_hint_to_stop(common: CommonOptions) -> Iterator[None]:
+    try:
+        yield
+    except (AvailabilityError, PoolLocked, PoolUnreachable):
+        if not common.as_json:
+            echo("hint: audit query and export also read the files of a stopped pool", err=True)
+        raise
+
+
+def _served_entries(pool: Pool, partition: int | None, wanted: Filter) -> list[Iterator[Entry]]:
+    fields = asdict(wanted) | {"identity": full_identity(wanted.identity, pool.connection.pool_id)}
+    outages = Outages(_partitions(pool, partition))
+
+    def read_log(index: int) -> Iterator[Entry]:
+        with _skip_if_unavailable(outages, index):
+            yield from read_entries(pool, index, audit_pb2.QueryRecordsRequest(**fields))
+
+    return list(map(read_log, outages.available))
+
+
+def _stopped_entries(stopped: StoppedLogs, partition: int | None, wanted: Filter) -> list[Iterator[Entry]]:
+    valid = replace(wanted, identity=full_identity(wanted.identity, stopped.pool_id)).validated()
+    if partition is not None and partition not in stopped.logs:
+        fail(f"{stopped.directory} has no log of partition {partition}", "omit --partition", UNREACHABLE)
+    indexes = _PARTITIONS if partition is None else [partition]
+    for index in indexes:
+        if index not in stopped.logs:
+            _warn_missing(index, stopped_logs.NO_LOG)
+
+    def read_log(index: int) -> Iterator[Entry]:
+        for position, record in stopped.records(index, valid):
+            yield Entry(index, position, record)
+
+    return [read_log(index) for index in indexes if index in stopped.logs]
+
+
 @audit_group.command("export", short_help="Export the logs and checkpoints of all partitions.")
 @output_directory_option("--output", help="Directory to create for the export; it must not exist.")
 @common_options
 def export(output: Path, common: CommonOptions) -> None:
     """Export the logs and checkpoints of all partitions to a directory, for mhsm audit verify.
 
-    A partition that is out of service is named and omitted. Such an export never passes verification.
+    A partition that is out of service is named and omitted. Such an export never passes verification. If the
+    pool is stopped, the logs in its data directory are copied.
     """
     refuse_existing(output)
-    partitions = _export(output, "export", common)
+    stopped = stopped_logs.find(common.data_dir)
+    partitions = stopped.export(output) if stopped else _export(output, "export", common)
+    cause = stopped_logs.NO_LOG if stopped else "it is out of service; export again when it is back"
     missing = [index for index in _PARTITIONS if index not in partitions]
     for index in missing:
-        _warn_missing(index, "it is out of service; export again when it is back")
+        _warn_missing(index, cause)
     size_bytes = sum(path.stat().st_size for path in output.rglob("*") if path.is_file())
     common.report(
         {"output": str(output), "partitions": partitions, "missing_partitions": missing, "bytes": size_bytes},
@@ -261,7 +301,7 @@ def export(output: Path, common: CommonOptions) -> None:
 
 
 def _export(output: Path, label: str, common: CommonOptions) -> list[int]:
-    with common.connect() as pool, _progress(label, common) as shown:
+    with common.connect() as pool, _with_hint_to_stop(common), _progress(label, common) as shown:
         return audit_calls.export_pool(pool, output, root_file(Path(pool.connection.data_directory)), shown)
 
 

@@ -17,10 +17,13 @@ from hsm_pool.common.azure.diagnostic_feed import source_of
 from hsm_pool.data_directory import cloud_settings
 
 
-def azure_lines(connection: Connection, records: Iterable[AuditRecord]) -> Iterator[str]:
-    """Convert the records that belong in a diagnostic log, and skip the others."""
+def azure_lines(pool_id: str, connection: Connection | None, records: Iterable[AuditRecord]) -> Iterator[str]:
+    """Convert the records that belong in a diagnostic log, and skip the others.
+
+    ``connection`` is None for a stopped pool, whose resource groups are then unknown.
+    """
     try:
-        resources = _resources(connection)
+        resources = _resources(connection) if connection else {}
     except (CloudError, NoConnection) as error:
         echo(f"mhsm: Resource Manager cannot be read: {error}", err=True)
         resources = {}
@@ -31,7 +34,7 @@ def azure_lines(connection: Connection, records: Iterable[AuditRecord]) -> Itera
             continue
         if vault not in resources:
             path = f"vaults/{vault}" if vault else "managedHSMs/unknown"
-            tenant_id = str(uuid.UUID(connection.pool_id))
+            tenant_id = str(uuid.UUID(pool_id))
             group = f"/subscriptions/{tenant_id}/resourceGroups/unknown"
             resources[vault] = Resource(f"{group}/providers/Microsoft.KeyVault/{path}", tenant_id)
         yield from to_lines(record, resources[vault])

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from pathlib import Path
 
 from hsm_pool import limits
 from hsm_pool.common.audit.audit_record import AuditRecord
+from hsm_pool.errors import InvalidField
 from hsm_pool.partition.audit import files, framing
 
 _TIME = re.compile(r"(\d{4}-\d\d-\d\d)(?:T(\d\d)(?::(\d\d)(?::(\d\d)(?:\.(\d{1,3}))?)?)?Z?)?", re.ASCII)
+_TEXT = re.compile(r"[ -~]{0,200}")
 _RECORDS_PER_OFFSET = 256
 _OFFSETS_MAX = 16_384
 
@@ -38,6 +40,15 @@ def normalize_time(text: str) -> str:
     return whole
 
 
+def _parse_time(text: str, field: str) -> str:
+    try:
+        return normalize_time(text) if text else ""
+    except ValueError:
+        raise InvalidField(
+            f"{field} must be ISO 8601 in UTC, such as 2026-01-31T12:00:00Z", field=field
+        ) from None
+
+
 @dataclass(frozen=True, slots=True)
 class Filter:
     """The criteria that an audit record must meet to appear in the results of a query.
@@ -51,6 +62,18 @@ class Filter:
     identity: str = ""
     result_type: str = ""
     key_name: str = ""
+
+    def validated(self) -> Filter:
+        """Return a caller's filter with normalized times.
+
+        Raises:
+            InvalidField: A value is too long or malformed.
+        """
+        for field in ("operation_name", "identity", "result_type", "key_name"):
+            if not _TEXT.fullmatch(getattr(self, field)):
+                raise InvalidField(f"{field} must be at most 200 printable ASCII characters", field=field)
+        from_time = _parse_time(self.from_time, "from_time")
+        return replace(self, from_time=from_time, until_time=_parse_time(self.until_time, "until_time"))
 
     def matches(self, line: bytes) -> bool:
         """A damaged record matches every filter, so that the caller can report it."""

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 from hsm_pool import limits
 from hsm_pool.errors import AuditRecordNotFound, InvalidField
@@ -15,9 +14,7 @@ from hsm_pool.partition.audit.query import Filter, Page
 from hsm_pool.partition.audit.tree import Forgotten, leaf_hash
 from hsm_pool.partition.runtime.partition import Partition
 
-_TEXT = re.compile(r"[ -~]{0,200}")
 _PAGE_RECORDS = 100
-_TIMES = ("from_time", "until_time")
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,12 +61,8 @@ class AuditRecords:
         Raises:
             InvalidField: A filter value is too long or malformed.
         """
-        for field in ("operation_name", "identity", "result_type", "key_name"):
-            if not _TEXT.fullmatch(getattr(record_filter, field)):
-                raise InvalidField(f"{field} must be at most 200 printable ASCII characters", field=field)
+        bounded = record_filter.validated()
         size = min(size, limits.AUDIT_PAGE_RECORDS_MAX)
-        from_time, until_time = (_parse_time(record_filter, field) for field in _TIMES)
-        bounded = replace(record_filter, from_time=from_time, until_time=until_time)
         log = self._trail.log
         return query.page(log.directory, start, log.size, size or _PAGE_RECORDS, bounded, self._offsets)
 
@@ -137,13 +130,3 @@ class AuditRecords:
             )
         newest = self._trail.history.newest
         return size or (newest.checkpoint.size if newest else 0)
-
-
-def _parse_time(record_filter: Filter, field: str) -> str:
-    text: str = getattr(record_filter, field)
-    try:
-        return query.normalize_time(text) if text else ""
-    except ValueError:
-        raise InvalidField(
-            f"{field} must be ISO 8601 in UTC, such as 2026-01-31T12:00:00Z", field=field
-        ) from None

@@ -1,0 +1,95 @@
+"""Reads the audit logs in the data directory of a pool that is not running, such as a lost one."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from hsm_pool import limits
+from hsm_pool.cli.audit.audit_files import root_file
+from hsm_pool.cli.common.exit_codes import fail
+from hsm_pool.cli.common.terminal import echo, warn
+from hsm_pool.client import audit_calls
+from hsm_pool.client.audit_records import damage_message
+from hsm_pool.client.connection import SUPERVISOR_LOCK, NoConnection, is_locked, load_running
+from hsm_pool.common.audit.audit_export import PEERS_AFTER
+from hsm_pool.common.audit.audit_record import AuditRecord
+from hsm_pool.common.files.regular_files import open_regular_file
+from hsm_pool.data_directory import node_settings, pool_files
+from hsm_pool.partition.audit import files, framing, query
+
+NO_LOG: Final = "this directory does not have it"
+
+
+@dataclass(frozen=True, slots=True)
+class StoppedLogs:
+    directory: Path
+    pool_id: str
+    logs: dict[int, Path]
+    """The directory of each log that has records, by partition."""
+
+    def records(self, partition: int, wanted: query.Filter) -> Iterator[tuple[int, AuditRecord]]:
+        """Yield the index and content of each matching record, and warn about those that cannot be read."""
+        for path in files.list_files(self.logs[partition], files.RECORDS):
+            try:
+                os.close(open_regular_file(path, os.O_RDONLY))  # a pipe would block the reader
+                records = (line for _, line in framing.read_records(path))
+                for index, line in enumerate(records, files.first_in_name(path)):
+                    if (record := AuditRecord.parse_or_none(line[: limits.AUDIT_LINE_BYTES_MAX])) is None:
+                        warn(damage_message(partition, index))
+                    elif wanted.matches(line):
+                        yield index, record
+            except (OSError, files.Unreadable) as error:
+                warn(f"the log of partition {partition} is incomplete: {error}")
+
+    def export(self, output: Path) -> list[int]:
+        """Copy the logs to a new directory, and return their partitions. Raise OSError."""
+        with audit_calls.building_export(output, root_file(self.directory)) as building:
+            for partition, log in self.logs.items():
+                target = audit_calls.partition_directory(building, partition)
+                target.mkdir(mode=0o700)
+                for prefix in (files.CHECKPOINTS, files.RECORDS):
+                    for path in files.list_files(log, prefix):
+                        _copy(path, target / path.name)
+                for name in (files.PEERS, PEERS_AFTER):
+                    with suppress(FileNotFoundError):
+                        _copy(log / files.PEERS, target / name)
+            missing = [index for index in range(limits.PARTITIONS) if index not in self.logs]
+            # The checkpoints that the pool has recorded in its store are encrypted.
+            audit_calls.describe_export(building, self.pool_id, [], missing)
+        return list(self.logs)
+
+
+def find(directory: Path) -> StoppedLogs | None:
+    """Return None if the pool runs or is starting, or if the directory has no log."""
+    is_running = is_locked(directory / SUPERVISOR_LOCK)
+    if is_running is None:  # another program may run the partitions
+        with suppress(NoConnection):
+            is_running = load_running(directory) is not None
+    if is_running:
+        return None
+    candidates = (pool_files.node_directory(directory, index) / "audit" for index in range(limits.PARTITIONS))
+    logs = {index: log for index, log in enumerate(candidates) if files.list_files(log, files.RECORDS)}
+    if not logs:
+        return None
+    echo(f"the pool is not running, so this reads the log files in {directory}", err=True)
+    return StoppedLogs(directory, _pool_id(directory, logs), logs)
+
+
+def _pool_id(directory: Path, logs: dict[int, Path]) -> str:
+    for index in logs:
+        with suppress(OSError, ValueError):
+            return node_settings.partition(directory, index).pool_id
+    fail(f"{directory} has audit logs, but no readable {node_settings.PARTITION_FILE} that names their pool")
+
+
+def _copy(source: Path, target: Path) -> None:
+    with os.fdopen(open_regular_file(source, os.O_RDONLY), "rb") as reader:
+        target.touch(0o600)
+        with target.open("wb") as writer:
+            shutil.copyfileobj(reader, writer)
