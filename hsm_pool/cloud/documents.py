@@ -7,6 +7,7 @@ Keys, kinds and aliases are stored in plaintext, and must not be secret.
 from __future__ import annotations
 
 import hashlib
+import hmac
 import json
 import os
 import sqlite3
@@ -219,6 +220,18 @@ class DocumentStore:
                 database.execute("INSERT INTO documents SELECT * FROM baseline_documents")
                 database.execute("INSERT INTO aliases SELECT * FROM baseline_aliases")
 
+    def forget_resets(self) -> None:
+        """Remove the baseline and the id of the last reset, for a copy that another pool will use."""
+        with self.transaction(), self._database() as database:
+            self.set_baseline(empty=True)
+            database.execute("UPDATE last_reset SET id = ''")
+
+    def verify(self) -> None:
+        """Raise ApiError unless the database is consistent, and every document can be decrypted."""
+        if self._value("PRAGMA integrity_check") != "ok":
+            raise self._failure("is damaged")
+        self._select("")
+
     def reset_id(self) -> str:
         """Return the id of the last :meth:`reset`, or "" if there was none."""
         return str(self._value("SELECT id FROM last_reset"))
@@ -305,6 +318,10 @@ class DocumentStore:
 
     def _failure(self, problem: str) -> ApiError:
         return ApiError(500, "InternalServerError", f"{self._file} {problem}")
+
+
+def encryption_key(principal_secret: bytes) -> bytes:
+    return hmac.digest(principal_secret, b"document encryption", "sha256")
 
 
 def expected_reset() -> str | None:

@@ -26,6 +26,8 @@ REST_SOCKET = "MHSM_REST_SOCKET"
 """Environment variable with the descriptor of the inherited REST socket that all partitions share."""
 DISK_COPY_FILE = "disk-copy"
 """In a partition's data directory, the ciphertext that a new pool has yet to recover."""
+DISK_REVIEW_FILE = "disk-review"
+"""Beside that file, what the officers review before they submit their shares."""
 ISSUER_TENANT = "adfs"
 """The tenant name of the built-in token issuer. It is "adfs" because that is the only tenant for which
 Azure's identity libraries skip instance discovery.

@@ -17,7 +17,7 @@ from security_domain.domain import Core
 from security_domain.errors import InvalidFile
 from security_domain.secret import Secret
 
-__all__ = ["make", "open_core"]
+__all__ = ["make", "open_core", "parse"]
 
 CORE_TAG = "mhsm_core"
 FILE_TAG = "mhsm_file"
@@ -42,6 +42,21 @@ def make(core: Core, file: bytes, officer_certificates_der: Sequence[bytes], req
     finally:
         for item in items:
             item.plaintext.wipe()
+
+
+def parse(data: bytes) -> document.Document:
+    """Parse a document that a pool is to recover. Its tags show its origin, so nothing is decrypted.
+
+    Raises:
+        InvalidFile: The document is malformed, or was not created by this simulator.
+    """
+    parsed = document.parse(data)
+    if all(item.tag != CORE_TAG for item in parsed.items):
+        raise InvalidFile(
+            "this security domain was not created by this simulator, which cannot recover one from Azure; "
+            "no share was decrypted"
+        )
+    return parsed
 
 
 def open_core(items: Sequence[Item]) -> tuple[Core, bytes]:

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import click
+from click.core import ParameterSource
 
 from hsm_pool.cli.backup import recovery_check
 from hsm_pool.cli.common import lost_access
@@ -128,18 +129,41 @@ def create(output: str, partition: int | None, common: CommonOptions) -> None:
     type=EXISTING_FILE,
     help="The security-domain file that a recovery would use; by default the one in force.",
 )
+@click.option(
+    "--offline",
+    is_flag=True,
+    help="Use no pool: only compare --security-domain with the manifest, and the parts with their digests. "
+    "This does not detect a modified manifest.",
+)
 @as_administrator
-def check(location: str, domain_file: Path | None, common: CommonOptions) -> None:
+def check(location: str, domain_file: Path | None, offline: bool, common: CommonOptions) -> None:
     """Check whether a backup can be restored in this pool and in a recovery, without changing anything.
 
-    If no pool is running or activated, --security-domain is only compared with the backup's manifest.
+    If there is no pool yet, or it is not activated, --security-domain implies --offline. If the pool is
+    stopped, or --data-dir names no pool, the exit code is 5.
     """
+    if offline:
+        if domain_file is None:
+            raise click.UsageError("--offline needs --security-domain")
+        _check_without_pool(location, domain_file, common)
+        return
     try:
         _check_in_pool(location, domain_file, common)
     except (NoConnection, NotActivated) as error:
         if domain_file is None or isinstance(error, PoolStarting | PoolElsewhere):
             raise
+        if isinstance(error, NoConnection) and not _has_no_pool_yet(common.data_dir):
+            warn("only a running pool can verify the manifest; for a partial check, add --offline")
+            raise
         _check_without_pool(location, domain_file, common)
+
+
+def _has_no_pool_yet(directory: Path) -> bool:
+    """Return False for a stopped pool, and for a path that may be a mistyped one."""
+    if directory.is_dir():
+        return all(path.name == "lost+found" for path in directory.iterdir())
+    source = click.get_current_context().get_parameter_source("data_dir")
+    return source is ParameterSource.DEFAULT and not os.path.lexists(directory)
 
 
 def _check_without_pool(location: str, domain_file: Path, common: CommonOptions) -> None:
@@ -149,7 +173,7 @@ def _check_without_pool(location: str, domain_file: Path, common: CommonOptions)
     with progress_bars(as_json=common.as_json) as progress:
         backups.verify_parts(source, manifest, progress)
     warn(
-        "no pool is active, so the manifest's authenticity and the backup key were not verified; "
+        "no pool was used, so the manifest's authenticity and the backup key were not verified; "
         "the file of a cancelled ceremony can have the same pool and generation"
     )
     common.report(

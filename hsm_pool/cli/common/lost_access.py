@@ -50,9 +50,14 @@ def save_names(connection: Connection, location: Location) -> None:
 
 
 def summarize(
-    pool: Pool, source: Location | None, source_pool_id: str
+    pool: Pool, source: Location | None, source_pool_id: str, *, is_new_pool: bool = False
 ) -> tuple[list[dict[str, Any]] | None, list[str]]:
-    """Return the principals that lost access, as JSON (None if that was not checked) and as next steps."""
+    """Return the principals that lost access, as JSON (None if that was not checked) and as next steps.
+
+    ``is_new_pool`` says that this pool is not the source, even if it has inherited that pool's ID.
+    """
+    if source_pool_id == pool.connection.pool_id and not is_new_pool:
+        return [], []
     try:
         found = find(pool, source, source_pool_id)
     except MHSMError as error:  # the restore itself succeeded
@@ -67,11 +72,10 @@ def summarize(
 def find(pool: Pool, location: Location | None, source_pool_id: str) -> list[LostAccess]:
     """Return the principals that have role assignments or access policies, but belong to the source pool."""
     connection = pool.connection
-    if source_pool_id == connection.pool_id:
-        return []
     directory = Path(connection.data_directory)
-    # The object ids of an outside issuer, or of the cloud that hosts this pool, stay valid.
+    # The object ids of an outside issuer, of the cloud that hosts this pool, or of this tenant stay valid.
     has_own_ids = connection.token_issuer is not None and not cloud_settings.load(directory).hosted
+    has_own_ids = has_own_ids and source_pool_id != connection.pool_id
     own_ids = principal_names.load(connection)
     names = {object_id(source_pool_id, name): name for name in (*_saved_names(location), *own_ids)}
     found = []

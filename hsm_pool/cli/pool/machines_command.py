@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -14,7 +13,7 @@ from hsm_pool.cli.common.options import collect, json_option, output_directory_o
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.common.suggestions import quote
-from hsm_pool.cli.pool.up import pool_start, recover_from
+from hsm_pool.cli.pool.up import pool_start, recover_from, up_options
 from hsm_pool.cli.pool.up.pool_settings import new_pool
 from hsm_pool.cli.pool.up.up_command import up
 from hsm_pool.cli.pool.up.up_options import PoolOptions
@@ -102,11 +101,12 @@ def create(
         fail(f"{output_dir} already exists", "choose another --output-dir")
     new = new_pool(pool, find_etcd=False)
     disk = recover_from.choose(source, output_dir)
+    new = recover_from.new_pool(disk, new, up_options.given(click.get_current_context(), pool), None)
     try:
         pool_start.check_disk_space(output_dir.absolute(), disk.copies_bytes)
     except pool_start.NotStarted as full:
         fail(str(full), "choose another --output-dir")
-    pool_id = layout.provision(output_dir, replace(new, disk_copy=disk.disk_copy), machines)
+    pool_id = layout.provision(output_dir, new, machines)
     directories = [output_dir / f"machine-{index}" for index in range(PARTITIONS)]
     operator = output_dir / "operator"
     moves = [f"{directory} to {host}" for directory, host in zip(directories, addresses, strict=True)]
@@ -118,7 +118,7 @@ def create(
                 for directory, host in zip(directories, addresses, strict=True)
             ],
             "operator_directory": str(operator),
-            **disk.fields,
+            **recover_from.show_review(disk, directories[0]),
         },
         as_json=as_json,
         text=f"created pool {pool_id} for three machines",

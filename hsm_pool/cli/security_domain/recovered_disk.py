@@ -8,6 +8,7 @@ from contextlib import suppress
 from dataclasses import asdict
 from typing import Any, Final
 
+from hsm_pool.cli.common import disk_review_text
 from hsm_pool.cli.common.exit_codes import FAILED, Failure
 from hsm_pool.cli.common.options import CommonOptions
 from hsm_pool.cli.common.output import format_count
@@ -28,7 +29,16 @@ _SEQUENCES: Final = range(2**63)
 
 
 def of_message(disk: DiskRecovery) -> RecoveredDisk:
-    return RecoveredDisk(disk.pool_id, disk.sequence, disk.head_digest, disk.missing_sequence, disk.testing)
+    return RecoveredDisk(
+        disk.pool_id,
+        disk.sequence,
+        disk.head_digest,
+        disk.missing_sequence,
+        disk.testing,
+        disk.last_active_ms,
+        tuple(disk.settings),
+        tuple(disk.exceptions),
+    )
 
 
 def to_fields(ceremony: Ceremony) -> dict[str, Any]:
@@ -48,12 +58,22 @@ def from_fields(attempt: Mapping[str, Any]) -> RecoveredDisk | None:
         bytes.fromhex(fields["head_digest"]),
         int(fields["missing_sequence"]),
         bool(fields["testing"]),
+        int(fields.get("last_active_ms", 0)),
+        _lines(fields.get("settings", [])),
+        _lines(fields.get("exceptions", [])),
     )
     if len(disk.head_digest) != 32 or not all(
         n in _SEQUENCES for n in (disk.sequence, disk.missing_sequence)
     ):
         raise ValueError("the disk's digest or sequence number is invalid")
     return disk
+
+
+def _lines(value: object) -> tuple[str, ...]:
+    if not isinstance(value, list) or not all(isinstance(line, str) for line in value):
+        raise ValueError("the disk's settings and exceptions must be lists of strings")
+    "".join(value).encode()  # raises a ValueError for a surrogate, which the digest could not cover
+    return tuple(value)
 
 
 def describe_ceremony(ceremony: Ceremony) -> list[str]:
@@ -64,6 +84,7 @@ def describe(disk: RecoveredDisk) -> list[str]:
     lines = [
         f"this recovers a disk of pool {disk.pool_id}, up to transaction {disk.sequence}",
         f"  last change: {words_of_digest(disk.head_digest)}",
+        f"  in use until: {disk_review_text.last_active(disk.last_active_ms) or 'unknown'}",
         "  any later change is lost: a key or role that was revoked after it works again",
     ]
     if disk.missing_sequence:
@@ -72,7 +93,9 @@ def describe(disk: RecoveredDisk) -> list[str]:
         )
     if disk.testing:
         lines.append("  the new pool has test controls, which can defeat expiry and purge protection")
-    return lines
+    if not disk.settings:
+        return [*lines, "warning: this attempt does not show the new pool's settings, which may be weaker"]
+    return [*lines, *disk_review_text.lines(disk.settings, disk.exceptions)]
 
 
 def submit(pool: Pool, partition: int, attempt_id: bytes, share: bytes, common: CommonOptions) -> Ceremony:
@@ -126,7 +149,7 @@ def report(pool: Pool, disk: DiskRecovery, document: dict[str, Any], common: Com
             break
     for warning in disk.warnings:
         warn(warning)
-    principals, steps = lost_access.summarize(pool, None, disk.pool_id)
+    principals, steps = lost_access.summarize(pool, None, disk.pool_id, is_new_pool=True)
     result = {
         "objects": disk.objects,
         "warnings": list(disk.warnings),

@@ -53,6 +53,7 @@ from hsm_pool.cli.security_domain.token_uri import TokenUri
 from hsm_pool.errors import InvalidField
 from security_domain import container
 from security_domain.azure import document as azure_document
+from security_domain.azure import domain as azure_domain
 from security_domain.azure.items import DOCUMENT_BYTES_MAX
 from security_domain.azure.restore_blob import make_restore_blob, require_quorum
 from security_domain.errors import SecurityDomainError, SubmissionRefused
@@ -112,7 +113,7 @@ def restore_blob(
     anchors = Anchors.load(common.data_dir, trust)
     fingerprints = require_evidence(attempt_file, attempt, anchors, exchange)
     with errors_for_file(azure_file):
-        parsed = azure_document.parse(document)
+        parsed = azure_domain.parse(document)
     paths = [path for path, _ in officer_files]
     ders = certificates(paths)
     files = {

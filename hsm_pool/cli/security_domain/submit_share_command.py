@@ -49,6 +49,7 @@ from hsm_pool.errors import EvidenceRefused, MHSMError, ShareRefused
 from mhsm.security_domain.v1 import security_domain_pb2
 from security_domain import container, submission
 from security_domain.azure import document as azure_document
+from security_domain.azure import domain as azure_domain
 from security_domain.azure import submission as azure_submission
 from security_domain.azure.items import DOCUMENT_BYTES_MAX
 from security_domain.encoding import decode
@@ -214,7 +215,7 @@ def _make_submission(
                 "--officer-certificate is required when the security-domain file is in Azure's format"
             )
         with errors_for_file(domain_file):
-            parsed = azure_document.parse(file)
+            parsed = azure_domain.parse(file)
         certificate = certificates((certificate_file,))[0]
         officer = require_share(domain_file, parsed, certificate_file, certificate)
         wrong_key = Failure(

@@ -5,7 +5,6 @@ This module selects the API by the Host header and authenticates the caller.
 
 from __future__ import annotations
 
-import hmac
 import json
 import secrets
 import threading
@@ -94,7 +93,7 @@ class CloudApi:
         if not key_file.is_file():
             write_atomically(key_file, secrets.token_bytes(_SECRET_KEY_BYTES))
         secret = development_client.client_secret(directory)
-        encryption_key = hmac.digest(key_file.read_bytes(), b"document encryption", "sha256")
+        encryption_key = documents.encryption_key(key_file.read_bytes())
         self._documents = documents.DocumentStore(directory / documents.FILE, encryption_key)
         self.principals = principals = Principals(
             settings.pool_id,

@@ -29,7 +29,7 @@ FILE: Final = "resources.json"
 FIRST_POOL_GROUP: Final = "mhsm"
 NETWORK_FIELDS: Final = ("networkAcls", "publicNetworkAccess", *private_link.FIELDS)
 _FORMAT: Final = 1
-_FILE_BYTES_MAX: Final = 64 * 1024 * 1024
+FILE_BYTES_MAX: Final = 64 * 1024 * 1024
 _DAY_SECONDS: Final = 86_400
 _REGION_NAME: Final = re.compile(r"[a-z][a-z0-9]{1,39}")
 _EXTENSION_ID: Final = re.compile(r"[0-9A-Za-z-]{1,64}")
@@ -141,7 +141,19 @@ def firewall_of(written: Mapping[str, Any]) -> Firewall:
 def read(file: Path, *, must_exist: bool = False) -> Resources:
     """Read the stored resources, or raise StateUnreadable. A pool has no file until its first change."""
     try:
-        stored = json.loads(read_own_file(file, _FILE_BYTES_MAX))
+        return decode(read_own_file(file, FILE_BYTES_MAX), file)
+    except FileNotFoundError:
+        if must_exist:
+            raise StateUnreadable(f"{file} is missing") from None
+        return Resources()
+    except OSError as error:
+        raise StateUnreadable(f"{file} cannot be read: {error.strerror}") from None
+
+
+def decode(content: bytes, file: Path) -> Resources:
+    """Parse the content of ``file``, or raise StateUnreadable."""
+    try:
+        stored = json.loads(content)
         if stored["format"] != _FORMAT:
             raise StateUnreadable(f"{file} was {other_version(stored['format'], _FORMAT) or 'damaged'}")
         groups = [Group(**item) for item in stored["groups"][: limits.RESOURCE_GROUPS_MAX]]
@@ -159,14 +171,24 @@ def read(file: Path, *, must_exist: bool = False) -> Resources:
             first_pool_system_data=stored.get("first_pool_system_data", {}),
             first_pool_extension=_stored_extension(stored.get("first_pool_extension")),
         )
-    except FileNotFoundError:
-        if must_exist:
-            raise StateUnreadable(f"{file} is missing") from None
-        return Resources()
-    except OSError as error:
-        raise StateUnreadable(f"{file} cannot be read: {error.strerror}") from None
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError, InvalidField):
         raise StateUnreadable(f"{file} is damaged") from None
+
+
+def encode(resources: Resources) -> bytes:
+    stored = {
+        "format": _FORMAT,
+        "groups": list(map(asdict, resources.groups.values())),
+        "managed_hsms": list(map(_hsm_fields, resources.hsms.values())),
+        "first_pool_tags": resources.first_pool_tags,
+        "first_pool_purge_protection": resources.first_pool_purge_protection,
+        "first_pool_identity": resources.first_pool_identity,
+        "first_pool_network": resources.first_pool_network,
+        "first_pool_system_data": resources.first_pool_system_data,
+    }
+    if resources.first_pool_extension:
+        stored["first_pool_extension"] = asdict(resources.first_pool_extension)
+    return json.dumps(stored).encode()
 
 
 def _stored_hsm(stored: Mapping[str, Any]) -> ManagedHsm:
@@ -219,18 +241,6 @@ class Store:
         with self._lock:
             resources = self.read()
             yield resources
-            stored = {
-                "format": _FORMAT,
-                "groups": list(map(asdict, resources.groups.values())),
-                "managed_hsms": list(map(_hsm_fields, resources.hsms.values())),
-                "first_pool_tags": resources.first_pool_tags,
-                "first_pool_purge_protection": resources.first_pool_purge_protection,
-                "first_pool_identity": resources.first_pool_identity,
-                "first_pool_network": resources.first_pool_network,
-                "first_pool_system_data": resources.first_pool_system_data,
-            }
-            if resources.first_pool_extension:
-                stored["first_pool_extension"] = asdict(resources.first_pool_extension)
             self._cached = None, Resources()
-            write_atomically(self._file, json.dumps(stored).encode())
+            write_atomically(self._file, encode(resources))
             self._has_existed = True

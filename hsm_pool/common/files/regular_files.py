@@ -41,7 +41,15 @@ def read_own_file(path: Path, bytes_max: int) -> bytes:
     Raises:
         OSError: The file is unreadable, not a regular file, hard-linked or too large.
     """
-    descriptor = open_own_file(path, os.O_RDONLY)
+    return _read(open_own_file(path, os.O_RDONLY), path, bytes_max)
+
+
+def read_regular_file(path: Path, bytes_max: int) -> bytes:
+    """Like :func:`read_own_file`, but accept hard links, which a snapshot of a directory can have."""
+    return _read(open_regular_file(path, os.O_RDONLY), path, bytes_max)
+
+
+def _read(descriptor: int, path: Path, bytes_max: int) -> bytes:
     with os.fdopen(descriptor, "rb") as file:
         content = file.read(bytes_max + 1)
     if len(content) > bytes_max:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import secrets
 import time
 import uuid
@@ -20,6 +21,7 @@ from hsm_pool.cloud.routing import routes
 from hsm_pool.common.azure import cloud_identity, firewall
 from hsm_pool.common.files import spare_files
 from hsm_pool.common.files.atomic_write import remove_durably, write_atomically
+from hsm_pool.common.files.regular_files import read_regular_file
 from hsm_pool.common.guids import GUID
 from hsm_pool.data_directory import cloud_settings, nested_pools, node_settings
 from hsm_pool.data_directory.pool_files import ADMISSION_POLICY, DirectoryRefused
@@ -27,6 +29,7 @@ from hsm_pool.node.cloud.extension import Extension
 from hsm_pool.node.files import inventory, table
 
 _POOLS: Final = ("hsms/", "regions/")
+_FIREWALL_BYTES_MAX: Final = 1024 * 1024
 _DATABASES: Final = (table.DOCUMENTS, *table.DELIVERY_DATABASES)
 
 
@@ -121,7 +124,7 @@ def default_cloud_settings(directory: Path) -> cloud_settings.CloudSettings:
 
 def _find_resources(directory: Path, hsm_name: str, resources: state.Resources) -> None:
     """List the pools that exist, so that the supervisor deletes no region and opens no firewall."""
-    resources.first_pool_network = _network(directory)
+    resources.first_pool_network = network_of(directory)
     resources.first_pool_purge_protection = _is_protected(directory)
     resources.first_pool_extension = _extension(directory, hsm_name)
     for name in table.existing(directory, ["hsms/*/pool.json"]):
@@ -137,7 +140,7 @@ def _find_resources(directory: Path, hsm_name: str, resources: state.Resources) 
             administrators=tuple(filter(GUID.fullmatch, partition.initial_administrators)),
             retention_days=partition.recoverable_days,
             purge_protection=partition.purge_protection or _is_protected(pool),
-            written=_network(pool),
+            written=network_of(pool),
             extension=_extension(directory, pool.name),
         )
 
@@ -153,21 +156,22 @@ def _extension(directory: Path, hsm_name: str) -> state.Extension | None:
     return state.Extension(record["name"], record["id"])
 
 
-def _network(pool: Path) -> dict[str, Any]:
-    stored: dict[str, Any] = {}
-    for file in filter(Path.exists, spare_files.copies(pool / "policy" / firewall.FILE)):
+def network_of(pool: Path) -> dict[str, Any]:
+    """Return the network rules that a pool enforces, in the form of ``ManagedHsm.written``."""
+    enforced = firewall.Firewall()
+    for file in filter(os.path.lexists, spare_files.copies(pool / "policy" / firewall.FILE)):
         try:
-            stored = _read(file)
+            enforced = firewall.Firewall.from_fields(json.loads(read_regular_file(file, _FIREWALL_BYTES_MAX)))
             break
-        except DirectoryRefused:
+        except (OSError, ValueError, KeyError, TypeError, RecursionError):
             # The file exists only if there are rules, so deny all networks unless the other copy is intact.
-            stored = {"networks": [], "trusted_services": False}
-    if stored.get("networks") is None:
+            enforced = firewall.Firewall((), trusted_services=False)
+    if enforced.networks is None:
         return {}
     rules = {
         "defaultAction": "Deny",
-        "ipRules": [{"value": network} for network in stored["networks"]],
-        "bypass": "AzureServices" if stored["trusted_services"] else "None",
+        "ipRules": [{"value": network} for network in enforced.networks],
+        "bypass": "AzureServices" if enforced.trusted_services else "None",
     }
     return {"networkAcls": rules}
 

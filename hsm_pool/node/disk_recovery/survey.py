@@ -5,12 +5,12 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
 from hsm_pool.common.files.regular_files import open_regular_file
-from hsm_pool.node.disk_recovery import disks, sources
+from hsm_pool.node.disk_recovery import disks, lost_pool, sources
 from hsm_pool.node.disk_recovery.disks import Disk, NoData
 from hsm_pool.node.disk_recovery.keyspace import InUse, Unusable
 from hsm_pool.partition.backup import disk_copy
@@ -18,6 +18,23 @@ from hsm_pool.partition.backup.disk_copy import DiskCopy
 
 _HEAD_FILE_BYTES_MAX: Final = 4096
 _CHOOSE: Final = "choose one disk with --recover-from"
+
+
+@dataclass(frozen=True, slots=True)
+class Findings:
+    """What the source shows besides its ciphertext."""
+
+    lost: lost_pool.LostPool | None
+    last_active_ms: int
+    warnings: tuple[str, ...]
+
+
+def findings(chosen: Disk, found: Sequence[Disk]) -> Findings:
+    # Settings change without a transaction, so among equal disks, the one that ran last has the newest.
+    newest_first = sorted(found, key=lambda disk: (disk.sequence, disk.last_active_ms), reverse=True)
+    lost = lost_pool.find([disk.path for disk in newest_first], chosen.pool_id)
+    # A damaged disk that was not chosen may have been the newest.
+    return Findings(lost, chosen.last_active_ms, tuple(text for disk in found for text in disk.warnings))
 
 
 def read_newest(

@@ -6,7 +6,9 @@ import hashlib
 import json
 import os
 import secrets
+import shutil
 import uuid
+from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from datetime import timedelta
 from pathlib import Path
@@ -17,7 +19,7 @@ from joserfc.jwk import ECKey
 from hsm_pool import limits
 from hsm_pool.common import settings as settings_module
 from hsm_pool.common.azure import development_authority, region, rest_formats, shared_files
-from hsm_pool.common.files.regular_files import read_own_file
+from hsm_pool.common.files.regular_files import open_regular_file, read_own_file
 from hsm_pool.common.settings import (
     AttestationAuthority,
     FirmwareSettings,
@@ -159,6 +161,14 @@ class NewPool:
     """For an extension, its primary's directory. It gets that client CA and firmware, and no token issuer."""
     disk_copy: bytes = field(default=b"", repr=False)
     """The serialized ciphertext of a disk that the pool is to recover."""
+    disk_review: bytes = field(default=b"", repr=False)
+    """What the officers review before that recovery."""
+    cloud_files: Mapping[str, bytes | Path] = field(default_factory=dict, repr=False)
+    """Files of the simulated cloud on one machine, by relative path: the content, or a file to copy."""
+    admission_policy: bytes = b""
+    quota_bytes: int = limits.STORE_QUOTA_BYTES
+    """The quota of the pool's own etcd members."""
+    audit_retention_mebibytes: int = limits.AUDIT_RETENTION_MEBIBYTES
 
 
 class _Planes:
@@ -236,6 +246,10 @@ class _Builder:
             self._write(f"{prefix}{PLATFORM_ROOT}", planes.platform.certificate_pem)
             self._write(f"{prefix}{OWNER_ROOT}", planes.owner.certificate_pem)
             self._directory(self._building / prefix / Path(ADMISSION_POLICY).parent)
+            if self._new.admission_policy:
+                self._write(prefix + ADMISSION_POLICY, self._new.admission_policy)
+        for name, content in self._new.cloud_files.items():
+            self._write(name, content)
         self._write(f"{operators}pki/client-ca.key", planes.client.key_pem)
         for name in ("administrator", "application"):
             self._identity(f"{operators}clients/{name}", planes.client, f"client/{name}")
@@ -322,12 +336,16 @@ class _Builder:
     def _write_json(self, name: str, value: dict[str, Any]) -> None:
         self._write(name, json.dumps(value, indent=2).encode() + b"\n")
 
-    def _write(self, name: str, content: bytes) -> str:
+    def _write(self, name: str, content: bytes | Path) -> str:
         path = self._building / name
         self._directory(path.parent)
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
         with os.fdopen(descriptor, "wb") as stream:
-            stream.write(content)
+            if isinstance(content, bytes):
+                stream.write(content)
+            else:
+                with os.fdopen(open_regular_file(content, os.O_RDONLY), "rb") as source:
+                    shutil.copyfileobj(source, stream)
         return str(self._final / name)
 
     def _directory(self, path: Path) -> None:
@@ -380,6 +398,8 @@ class _Builder:
         self._write(f"{base}/pki/{rest_formats.FILE}", self._new.rest_formats.encode())
         if self._new.disk_copy:
             self._write(f"{base}/partition/{settings_module.DISK_COPY_FILE}", self._new.disk_copy)
+        if self._new.disk_review:
+            self._write(f"{base}/partition/{settings_module.DISK_REVIEW_FILE}", self._new.disk_review)
         me = f"partition/{index}"
         platform_certificate, platform_key = planes.platform.issue(
             f"spiffe://{self._pool_id}/platform/{index}", client=False, server=False
@@ -450,7 +470,7 @@ class _Builder:
             firmware=self._firmware(base),
             audit_directory=str(final / "audit"),
             audit_failure=self._new.audit_failure,
-            audit_retention_mebibytes=limits.AUDIT_RETENTION_MEBIBYTES,
+            audit_retention_mebibytes=self._new.audit_retention_mebibytes,
             metrics_endpoint=f"127.0.0.1:{ports.metrics}",
             traces=self._new.traces,
             external_key_manager=self._new.external_key_manager,
@@ -500,7 +520,7 @@ class _Builder:
             ),
             prefix=prefix,
             member_peer_urls=tuple(self._peer_url(i) for i in range(PARTITIONS)),
-            quota_bytes=limits.STORE_QUOTA_BYTES,
+            quota_bytes=self._new.quota_bytes,
         )
 
     def _peer_url(self, index: int) -> str:
@@ -520,7 +540,7 @@ class _Builder:
                 f"{base}/pki/store-server", planes.store_client, me, server_on=index
             ),
             peer_identity=self._identity(f"{base}/pki/store-peer", planes.store_peer, me, server_on=index),
-            quota_bytes=limits.STORE_QUOTA_BYTES,
+            quota_bytes=self._new.quota_bytes,
         )
 
     def _tokens(self, index: int) -> TokenSettings | None:

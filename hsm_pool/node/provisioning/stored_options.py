@@ -51,7 +51,8 @@ def changed_files(
             option, how, value_of = _FIXED[name]
             current = value_of(stored)
             if current != getattr(wanted, name):
-                raise ImmutableOption(option, f"this pool was created {how.format(current)}")
+                phrase = "with it" if current is True else how.format(current)
+                raise ImmutableOption(option, f"this pool was created {phrase}")
         elif name in _CHANGES:
             _CHANGES[name](stored, wanted)
     return {path: content for path, content in stored.files.items() if content != before[path]}

@@ -51,7 +51,9 @@ from mhsm.pool.v1 import pool_pb2
 from mhsm.record.v1 import record_pb2
 from security_domain import container
 from security_domain.azure import document as azure_document
+from security_domain.azure import domain as azure_domain
 from security_domain.errors import InvalidFile
+from security_domain.submission import RecoveredDisk
 
 _THUMBPRINT = re.compile(r"[0-9A-Za-z_-]{43}")
 
@@ -380,8 +382,7 @@ class Ceremonies:
         disk = disk_recovery.DiskRecovery(self._partition.settings)
         files = disk.domain_files(file, azure_file)
         sealed = disk.header.sealed_epoch
-        digest = disk.approved.digest
-        attempt = self._open(Purpose.DISK_RECOVERY, *files, sealed, lifetime_seconds, disk_digest=digest)
+        attempt = self._open(Purpose.DISK_RECOVERY, *files, sealed, lifetime_seconds, disk=disk.approved)
         attempt.disk = disk
         return attempt
 
@@ -396,7 +397,7 @@ class Ceremonies:
         new_officers: list[bytes] | None = None,
         new_required: int = 0,
         all_new_officers: bool = False,
-        disk_digest: bytes = b"",
+        disk: RecoveredDisk | None = None,
     ) -> Attempt:
         attempt_id = os.urandom(ATTEMPT_ID_BYTES)
         is_recovery = purpose is Purpose.RECOVERY
@@ -407,7 +408,8 @@ class Ceremonies:
             sealed_pool_keys=sealed.sealed_pool_keys,
             epoch=sealed.epoch,
             give_keys=is_recovery or purpose is Purpose.DISK_RECOVERY,
-            disk_digest=disk_digest,
+            disk_digest=disk.digest if disk else b"",
+            earlier_disk_digest=disk.earlier_digest if disk else b"",
             new_officer_certificates_der=new_officers or [],
             new_required=new_required,
             all_new_officers=all_new_officers,
@@ -422,11 +424,11 @@ def _split_by_format(file: bytes) -> tuple[bytes, bytes]:
     """Return ``(file, b"")`` for a file in the native format, and ``(b"", file)`` for one in Azure's.
 
     Raises:
-        InvalidField: The file is not valid in either format.
+        InvalidField: The file is not valid in either format, or is from the real Azure.
     """
     try:
         if azure_document.is_document(file):
-            azure_document.parse(file)
+            azure_domain.parse(file)
             return b"", file
         container.parse(file)
         return file, b""

@@ -106,13 +106,26 @@ class _Ceremony:
             self.file = begin.open.security_domain_file
             self.azure_file = begin.open.azure_security_domain_file
             purpose, detail = self._signed_purpose()
+            earlier = begin.open.earlier_disk_digest
             attempt_id = begin.open.attempt_id
             exchange_key = X25519PrivateKey.generate()
             if self.file:
-                self._recovery = Recovery(self.file, attempt_id, exchange_key, purpose=purpose, detail=detail)
+                self._recovery = Recovery(
+                    self.file,
+                    attempt_id,
+                    exchange_key,
+                    purpose=purpose,
+                    detail=detail,
+                    earlier_detail=earlier,
+                )
             if self.azure_file:
                 self._azure_recovery = AzureRecovery(
-                    self.azure_file, attempt_id, exchange_key, purpose=purpose, detail=detail
+                    self.azure_file,
+                    attempt_id,
+                    exchange_key,
+                    purpose=purpose,
+                    detail=detail,
+                    earlier_detail=earlier,
                 )
         if begin.open.transfer_key_name:
             now = datetime.now(UTC)

@@ -7,6 +7,7 @@ keys. The lost pool's keys are not stored, and no other partition receives them.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -14,7 +15,7 @@ from hsm_pool import limits
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.common.settings import DISK_COPY_FILE, PartitionSettings
 from hsm_pool.errors import CeremonyState, InvalidField, LimitExceeded
-from hsm_pool.partition.backup import contents, disk_copy, principals
+from hsm_pool.partition.backup import contents, disk_copy, disk_review, principals
 from hsm_pool.partition.ceremony import epochs
 from hsm_pool.partition.core.cluster import disk_recovery
 from hsm_pool.partition.core.model import POOL, REFILL, ROLES, ObjectVersion, Restorable, name_of
@@ -25,10 +26,15 @@ from hsm_pool.partition.store import chain, loading
 from hsm_pool.partition.store.committer import Requester
 from hsm_pool.partition.store.sealing import MissingEpoch, PoolKeys, Tampered
 from security_domain import container
+from security_domain.azure import document as azure_document
 from security_domain.submission import RecoveredDisk
 
 _HALF: Final = 50
 """The percentage of the progress that stands for encrypting, and for writing."""
+_OTHER_FILE: Final = (
+    "the ceremony was started with another security-domain file than the disk has. The officers of the "
+    "disk's file stay in force; if the other file is newer, repeat that change of officers"
+)
 
 
 def is_pending(settings: PartitionSettings) -> bool:
@@ -55,6 +61,7 @@ class DiskRecovery:
     def __init__(self, settings: PartitionSettings) -> None:
         try:
             self._copy = disk_copy.parse(Path(settings.data_directory, DISK_COPY_FILE).read_bytes())
+            review = disk_review.load(settings)
         except (OSError, disk_copy.Damaged) as error:
             raise CeremonyState(
                 f"partition {settings.index} cannot read its copy of the disk ({error}): use another "
@@ -67,7 +74,14 @@ class DiskRecovery:
         head = self._copy.head
         self.header = self._copy.header
         self.approved = RecoveredDisk(
-            self._copy.pool_id, head.sequence, head.digest, self._copy.missing_sequence, settings.testing
+            pool_id=self._copy.pool_id,
+            sequence=head.sequence,
+            head_digest=head.digest,
+            missing_sequence=self._copy.missing_sequence,
+            testing=settings.testing,
+            last_active_ms=review.last_active_ms,
+            settings=tuple(f"{name}: {value}" for name, value in review.settings.items()),
+            exceptions=review.exceptions,
         )
         self.percent = 0
         self.objects = 0
@@ -77,7 +91,8 @@ class DiskRecovery:
         """Return the files whose officers may submit, given the caller's file in at most one format.
 
         As with a backup, any file of the disk's generation works. The generation of a file in Azure's format
-        is encrypted, so only the quorum can reject it.
+        is encrypted, so only the quorum can reject it. If the file is not the disk's own, this adds an
+        exception to what the officers approve.
         """
         stored = (self.header.security_domain_file, self.header.azure_security_domain_file)
         if (file or azure_file) in (b"", *stored):
@@ -89,7 +104,16 @@ class DiskRecovery:
                 f"is another one (generation {given.generation} of {given.pool_id})",
                 field="security_domain_file",
             )
+        if not self._is_own(file, azure_file):
+            self.approved = replace(self.approved, exceptions=(*self.approved.exceptions, _OTHER_FILE))
         return file, azure_file
+
+    def _is_own(self, file: bytes, azure_file: bytes) -> bool:
+        """Return whether a file is the disk's, however it was formatted when it was saved."""
+        if file:
+            return container.parse(file) == container.parse(self.header.security_domain_file)
+        own = self.header.azure_security_domain_file
+        return bool(own) and azure_document.parse(own).digest == azure_document.parse(azure_file).digest
 
     def activate(
         self, partition: Partition, file: bytes, azure_file: bytes, secret: SecretBytes, requester: Requester
@@ -101,7 +125,14 @@ class DiskRecovery:
         generation = self.header.generation
         backup_keys = source_keys.backup_private_keys()
         earlier = {number: key for number, key in backup_keys.items() if number < generation}
-        domain = epochs.NewDomain(file, azure_file, backup_keys[generation], earlier_backup_keys=earlier)
+        # The chain has now authenticated the disk's files. Their officers stay in force, whoever submitted.
+        own_file = self.header.security_domain_file
+        own_azure_file = self.header.azure_security_domain_file
+        if not own_azure_file and file == own_file:  # the quorum has opened the same domain in that format
+            own_azure_file = azure_file
+        domain = epochs.NewDomain(
+            own_file, own_azure_file, backup_keys[generation], earlier_backup_keys=earlier
+        )
         header, keys = epochs.first_epoch(settings.pool_id, domain)
         unreadable: list[ObjectVersion] = []
         state = disk_recovery.first_state(

@@ -22,7 +22,7 @@ from hsm_pool.common.files.atomic_write import remove_durably
 from hsm_pool.common.health.fault_cause import FaultCause
 from hsm_pool.common.health.node_condition import LocalState
 from hsm_pool.common.secret import SecretBytes
-from hsm_pool.common.settings import DISK_COPY_FILE, PartitionSettings
+from hsm_pool.common.settings import DISK_COPY_FILE, DISK_REVIEW_FILE, PartitionSettings
 from hsm_pool.errors import Cause, FirmwareRefused, MHSMError, RegionState
 from hsm_pool.partition.attestation.evidence import Attester
 from hsm_pool.partition.attestation.verifier import TrustAnchors, Verifier
@@ -273,7 +273,8 @@ class Partition:
         self._check_firmware_floor(pool)
         # The store now has the recovered keys, and the copy would outlive their purge.
         with suppress(OSError):
-            remove_durably(Path(self.settings.data_directory, DISK_COPY_FILE))
+            for name in (DISK_COPY_FILE, DISK_REVIEW_FILE):
+                remove_durably(Path(self.settings.data_directory, name))
 
     def _check_firmware_floor(self, pool: PoolRecord) -> None:
         """Quarantine the partition if its firmware is below the pool's minimum security version.

@@ -83,8 +83,9 @@ def disk_recovery(observed: Observations, nodes: Iterable[int], condition: str =
         "the keys in a new pool"
     )
     if observed.is_one_machine:
-        source = "ETCD_SNAPSHOT" if observed.health.has_external_store else "DATA_DIRECTORY"
-        command = f"mhsm up --recover-from {source} --data-dir NEW_DIRECTORY"
+        command = "mhsm up --recover-from DATA_DIRECTORY --data-dir NEW_DIRECTORY"
+        if observed.health.has_external_store:  # the directory then supplies only the settings
+            command += " --recover-from ETCD_SNAPSHOT"
     else:
         sources = " ".join(f"--recover-from DIRECTORY_OF_MACHINE_{node}" for node in nodes)
         addresses = " ".join(f"--address HOST_{row.index}" for row in observed.rows)

@@ -9,6 +9,7 @@ import pytest
 from click.testing import CliRunner
 
 from hsm_pool.cli import main
+from hsm_pool.node.provisioning.layout import NewPool, provision
 from tests.selection import full_only
 from tests.support.in_process.pool import InProcessPool
 from tests.support.running_pool import mhsm
@@ -41,7 +42,8 @@ def test_a_file_is_compared_with_a_backup_without_an_active_pool(
 ):
     backup = tmp_path / "backup"
     mhsm("backup", "create", "--output", str(backup), "--data-dir", str(api_pool.directory))
-    directory = make_api_pool().directory if has_new_pool else tmp_path / "lost"
+    directory = make_api_pool().directory if has_new_pool else tmp_path / "empty"
+    directory.mkdir(exist_ok=True)
 
     def check(**changes):
         file = tmp_path / "domain.json"
@@ -61,3 +63,28 @@ def test_a_file_is_compared_with_a_backup_without_an_active_pool(
     for message, result in failures.items():
         assert result.exit_code == 1
         assert message in result.stderr
+
+
+@pytest.mark.parametrize("offline", [False, True])
+def test_only_the_absence_of_any_pool_implies_the_partial_check(api_pool, tmp_path, offline):
+    backup = tmp_path / "backup"
+    CliRunner().invoke(
+        main.mhsm, ["backup", "create", f"--output={backup}", f"--data-dir={api_pool.directory}"]
+    )
+    (tmp_path / "domain.json").write_bytes(api_pool.file)
+    (tmp_path / "empty").mkdir()
+    provision(tmp_path / "home/mhsm", NewPool(True, 90, "etcd"))
+    cases = [
+        ({"XDG_STATE_HOME": "empty"}, 0),
+        ({"XDG_STATE_HOME": "home"}, 5),
+        ({"MHSM_DATA_DIR": "empty"}, 0),
+        ({"MHSM_DATA_DIR": "home/mhsm"}, 5),
+        ({"MHSM_DATA_DIR": "mistyped"}, 5),
+        ({"MHSM_DATA_DIR": "backup"}, 5),
+    ]
+    command = ["backup", "check", f"--from={backup}", *["--offline"] * offline]
+    for variables, code in cases:
+        env = {"MHSM_DATA_DIR": None} | {name: str(tmp_path / path) for name, path in variables.items()}
+        done = CliRunner().invoke(main.mhsm, [*command, f"--security-domain={tmp_path}/domain.json"], env=env)
+        assert done.exit_code == (0 if offline else code), (variables, done.stderr)
+    assert CliRunner().invoke(main.mhsm, command, env=env).exit_code == (2 if offline else 5)

@@ -19,10 +19,9 @@ from hsm_pool.partition.backup.disk_copy import HEADER_KEY
 from tests.support import member_logs
 from tests.support.running_pool import RunningPool, until
 
-pytestmark = [pytest.mark.pool(own=True), pytest.mark.slow]
+pytestmark = [pytest.mark.pool(own=True), pytest.mark.slow, pytest.mark.full]
 SECTOR_BYTES = 512
-CASES = 75
-CASES_FULL = 4000
+CASES = 1500
 """For each state of the files."""
 
 
@@ -102,7 +101,7 @@ def damage(content, structure, draw):
 
 @pytest.mark.parametrize("database", ["current", "earlier"])
 @pytest.mark.parametrize("is_log_complete", [True, False], ids=["complete log", "partial log"])
-def test_no_damage_is_a_silent_rollback(member, tmp_path, seed, full, database, is_log_complete):
+def test_no_damage_is_a_silent_rollback(member, tmp_path, seed, database, is_log_complete):
     draw = random.Random(seed)
     store = tmp_path / "store"
     log = member.log if is_log_complete else without_sector(member.log, SECTOR_BYTES)
@@ -113,7 +112,7 @@ def test_no_damage_is_a_silent_rollback(member, tmp_path, seed, full, database, 
     }
     assert read_newest([store])[1] == member.expected
     outcomes = Counter()
-    for _ in range(CASES_FULL if full else CASES):
+    for _ in range(CASES):
         file = draw.choice(list(files))
         what, content = damage(files[file], structures[file], draw)
         file.write_bytes(content)

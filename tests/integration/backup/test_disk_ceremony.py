@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 import threading
 from contextlib import suppress
-from dataclasses import asdict, fields, replace
+from dataclasses import fields, replace
 from types import SimpleNamespace
 
 import pytest
@@ -23,7 +24,7 @@ from hsm_pool.errors import (
     PurgeProtected,
     ShareRefused,
 )
-from hsm_pool.partition.backup import disk_copy
+from hsm_pool.partition.backup import disk_copy, disk_review
 from hsm_pool.partition.ceremony.disk_recovery import DiskRecovery
 from hsm_pool.partition.core.cluster import disk_recovery
 from hsm_pool.partition.core.model import PoolRecord
@@ -35,6 +36,9 @@ from mhsm.record.v1 import record_pb2
 from security_domain import domain, submission
 from security_domain.azure import document as azure_document
 from security_domain.azure import submission as azure_submission
+from security_domain.azure.items import Item
+from security_domain.encoding import bind
+from security_domain.secret import Secret
 from tests.support import lost_disks
 from tests.support.running_pool import mhsm
 
@@ -92,6 +96,7 @@ def test_the_lost_pools_keys_open_nothing_in_the_new_one(lost, make_new, officer
     file = json.dumps(json.loads(lost.copy.header.azure_security_domain_file), indent=3).encode()
     with new.client("administrator") as client:
         begun = client.init_recovery(0, file)
+        assert not any("another security-domain file" in line for line in begun.disk.exceptions)
         digest = recovered_disk.of_message(begun.disk).digest
         binding = (begun.attempt_id, begun.exchange_public_key, submission.DISK_RECOVERY, digest)
         for officer in officers[:2]:
@@ -111,24 +116,118 @@ def test_the_lost_pools_keys_open_nothing_in_the_new_one(lost, make_new, officer
 
 
 def test_a_share_counts_only_for_what_the_officer_saw(lost, make_new, officers):
-    new = make_new(replace(lost.copy, missing_sequence=999), testing=True)
+    review = disk_review.serialize(1_800_000_000_000, {"attended": "yes"}, {"name": "none"}, ["damage"])
+    new = make_new(replace(lost.copy, missing_sequence=999), testing=True, disk_review=review, attended=False)
     with new.client("administrator") as client:
         begun = client.init_recovery(0, lost.file)
         shown = recovered_disk.of_message(begun.disk)
         assert (shown.sequence, shown.missing_sequence, shown.testing) == (lost.copy.head.sequence, 999, True)
-        approvals = [(submission.RECOVERY, b"")]
+        text = "\n".join(recovered_disk.describe(shown))
+        for expected in ("2027-01-15T08:00:00Z", 'attended: changed from "yes" to "no', "warning: damage"):
+            assert expected in text
+        approvals = [
+            (submission.RECOVERY, b""),
+            (submission.DISK_RECOVERY, replace(shown, settings=("",)).digest),
+        ]
         for field in fields(shown):
             other = replace(shown, **{field.name: type(getattr(shown, field.name))()})
             assert recovered_disk.describe(replace(other, head_digest=other.head_digest or bytes(32))) != (
                 recovered_disk.describe(shown)
             )
-            approvals.append((submission.DISK_RECOVERY, other.digest))
+            if other.settings:
+                approvals.append((submission.DISK_RECOVERY, other.digest))
         for approval in approvals:
             binding = (begun.attempt_id, begun.exchange_public_key, *approval)
             with pytest.raises(ShareRefused, match="approved a different"):
                 client.submit_share(
                     0, begun.attempt_id, submission.make_submission(lost.file, officers[0].key, *binding)
                 )
+
+
+@pytest.mark.parametrize("is_azure", [False, True])
+def test_a_tool_of_release_1_7_still_submits(lost, make_new, officers, is_azure):
+    new = make_new()
+    with new.client("administrator") as client:
+        begun = client.init_recovery(0)
+        disk = begun.disk
+        known = (disk.pool_id, disk.sequence, disk.head_digest, disk.missing_sequence, int(disk.testing))
+        digest = hashlib.sha256(bind("mhsm-sd/recovered-disk/v1", *known)).digest()
+        assert submission.RecoveredDisk(*known).digest == digest
+        assert (
+            "does not show the new pool's settings"
+            in recovered_disk.describe(submission.RecoveredDisk(*known))[-1]
+        )
+        binding = (begun.attempt_id, begun.exchange_public_key, submission.DISK_RECOVERY, digest)
+        officer = officers[0]
+        share = submission.make_submission(lost.file, officer.key, *binding)
+        if is_azure:
+            parsed = azure_document.parse(lost.copy.header.azure_security_domain_file)
+            share = azure_submission.make_submission(parsed, officer.key, officer.certificate_der, *binding)
+        assert client.submit_share(0, begun.attempt_id, share).accepted == 1
+
+
+def test_the_disks_officers_stay_in_force(make_api_pool, make_new, officers):
+    source = make_api_pool()
+    source.activate(officers, 2)
+    with source.client("administrator") as client:
+        ceremony = client.rotate_shares([officer.certificate_der for officer in officers], 3, partition=0)
+        for officer in (*officers[:2], *officers):
+            ceremony = client.submit_share(0, ceremony.attempt_id, source.submission(officer, ceremony))
+    copy = lost_disks.copy_of(source)
+    source.down()
+    new = make_new(copy)
+    with new.client("administrator") as client:
+        begun = client.init_recovery(0, source.file)
+        assert "another security-domain file" in begun.disk.exceptions[-1]
+        for officer in officers[:2]:
+            client.submit_share(0, begun.attempt_id, new.submission(officer, begun))
+    header = lost_disks.copy_of(new).header
+    assert header.security_domain_file == copy.header.security_domain_file != source.file
+    assert header.azure_security_domain_file == copy.header.azure_security_domain_file
+
+
+def test_a_damaged_review_is_not_taken_for_an_empty_one(make_new):
+    new = make_new(disk_review=b"\xff")
+    with (
+        new.client("administrator") as client,
+        pytest.raises(CeremonyState, match="disk-review is malformed"),
+    ):
+        client.init_recovery(0)
+
+
+def test_a_security_domain_from_azure_is_rejected_before_any_share(make_api_pool, officers, tmp_path):
+    pool = make_api_pool()
+    certificates = [officer.certificate_der for officer in officers]
+    (tmp_path / "azure.json").write_bytes(
+        azure_document.make([Item("hsm_backup", Secret(b"x"))], certificates, 2)
+    )
+    (tmp_path / "key").write_text("never opened")
+    (tmp_path / "crt").write_text("never opened")
+
+    def run(command):
+        return mhsm(
+            "security-domain", *command.split(), f"--data-dir={pool.directory}", cwd=tmp_path, check=False
+        )
+
+    results = [run("upload --security-domain azure.json --attempt-output attempt.json")]
+    assert run("init-recovery --output attempt.json").returncode == 0
+    results.append(
+        run("restore-blob --attempt attempt.json --azure-file azure.json --officer crt key --output blob")
+    )
+    pool.down()
+    for result in results:
+        assert result.returncode == 1
+        assert "not created by this simulator" in result.stderr
+
+
+def test_an_altered_header_yields_no_pool(lost, make_new, officers):
+    header = lost.copy.header
+    header.azure_security_domain_file = b""
+    new = make_new(
+        replace(lost.copy, values={**lost.copy.values, chain.HEADER_KEY: header.SerializeToString()})
+    )
+    with pytest.raises(CeremonyState, match="header in the store does not match"):
+        recover(new, officers[:2])
 
 
 def test_nothing_else_activates_the_pool(lost, make_new, officers):
@@ -151,7 +250,7 @@ def test_nothing_else_activates_the_pool(lost, make_new, officers):
                 activate()
     settings = new.servers[0].partition.settings
     with pytest.raises(LimitExceeded, match="quota is too small"):
-        DiskRecovery(SimpleNamespace(**{**asdict(settings), "store": SimpleNamespace(quota_bytes=1000)}))
+        DiskRecovery(replace(settings, store=SimpleNamespace(quota_bytes=1000)))
     assert new._store.load()[1] == {}
 
 

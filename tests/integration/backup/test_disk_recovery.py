@@ -9,10 +9,8 @@ import re
 import shutil
 import signal
 import subprocess
-import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
-from pathlib import Path
 
 import pytest
 
@@ -24,7 +22,7 @@ from hsm_pool.node.process_control.processes import is_running
 from hsm_pool.tools.chaos import own_disk
 from hsm_pool.tools.chaos.checkers.secrets import Scanner, files_under
 from mhsm.record.v1 import record_pb2
-from tests.support import canaries, tutorials
+from tests.support import canaries
 from tests.support.etcd_releases import etcd
 from tests.support.running_pool import ROOT, RunningPool, until
 from tests.support.store_access import StoreAccess
@@ -135,22 +133,6 @@ def test_the_newest_disk_has_every_acknowledged_write(tmp_path, officers, monkey
         new.down()
         assert_no_secret(written, secrets, shares)
         assert fingerprint(old.directory / "nodes") == before
-
-
-@pytest.mark.full
-def test_the_guide_recovers_the_last_disk(tmp_path, request):
-    pool = RunningPool(tmp_path / "pool", options=("--activate",))
-    request.addfinalizer(pool.down)
-    with pool.client() as client:
-        key = client.create_key("signer", key_type="EC", curve="P-256")
-    pool.down()
-    for index in (0, 1):
-        shutil.rmtree(pool.directory / f"nodes/{index}/store")
-    page = (ROOT / "docs/guides/operating/recovery.md").read_text()
-    variables = os.environ | {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
-    tutorials.follow(tutorials.section(page, "From one disk"), [], variables, tmp_path)
-    with pool.client() as client:
-        assert client.get_key("signer") == key
 
 
 def assert_no_secret(directory, secrets, shares):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from random import Random
 
-from tests.simulation.operators.history import History, Step
+from tests.simulation.operators.history import OPTIONS, History, Step
 from tests.simulation.operators.steps import backups, ceremonies, faults, keys, maintenance, regions
 
 _TOPICS = (ceremonies, keys, backups, faults, maintenance, regions)
@@ -51,7 +51,9 @@ def generate(seed: int) -> History:
             procedure = _sometimes_interrupted(draw, procedure)
         procedures.append(procedure)
     steps += _interleave(draw, procedures)
-    return History(seed, start, draw.choice(["platform", "none"]), tuple(steps))
+    sealing = draw.choice(["platform", "none"])
+    options = tuple(name for name in OPTIONS if draw.random() < 0.25)
+    return History(seed, start, sealing, tuple(steps), options)
 
 
 def _sometimes_interrupted(draw: Random, procedure: list[Step]) -> list[Step]:

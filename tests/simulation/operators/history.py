@@ -5,6 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
+OPTIONS = {"purge_protection": True, "recoverable_days": 7, "keys_max": 2, "audit_failure": "continue"}
+"""Partition settings, each with a value other than its default."""
+
 
 @dataclass(frozen=True)
 class Step:
@@ -35,16 +38,21 @@ class History:
     """The pool before the first step: "new", "active" or "extended"."""
     sealing: str
     steps: tuple[Step, ...]
+    options: tuple[str, ...] = ()
+    """The names of the :data:`OPTIONS` with which the pools are created."""
 
     def __str__(self) -> str:
         first = f"seed={self.seed} start={self.start} sealing={self.sealing}"
+        if self.options:
+            first += f" options={','.join(self.options)}"
         return "\n".join([first, *(f"  {step}" for step in self.steps)])
 
     @staticmethod
     def parse(text: str) -> History:
         first, *steps = (line.strip() for line in text.strip().splitlines() if not line.startswith("#"))
-        seed, start, sealing = (word.partition("=")[2] for word in first.split())
-        return History(int(seed), start, sealing, tuple(map(Step.parse, steps)))
+        seed, start, sealing, *options = (word.partition("=")[2] for word in first.split())
+        names = tuple(options[0].split(",")) if options else ()
+        return History(int(seed), start, sealing, tuple(map(Step.parse, steps)), names)
 
 
 def shrink(history: History, fails: Callable[[History], bool]) -> History:

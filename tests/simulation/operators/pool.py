@@ -6,6 +6,7 @@ import shutil
 from collections import Counter, defaultdict
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 from fabric_controller import settings as fabric_settings
 from fabric_controller.enclave_client import EnclaveClient
@@ -48,7 +49,7 @@ class Layout:
 class Pool:
     """A new pool. It erases what an earlier one has left in the layout."""
 
-    def __init__(self, layout: Layout, scheduler: Scheduler, sealing: str) -> None:
+    def __init__(self, layout: Layout, scheduler: Scheduler, options: dict[str, Any]) -> None:
         self.directory = layout.directory
         self.name = layout.directory.name
         self.scheduler = scheduler
@@ -59,7 +60,7 @@ class Pool:
         self.certificates = {file.stem: file.read_bytes() for file in self.directory.glob("clients/*.crt")}
         self._region_file = self.directory / "policy" / region.FILE
         spare_files.remove(self._region_file)
-        self.nodes = [Node(self, replace(each, sealing=sealing)) for each in layout.partitions]
+        self.nodes = [Node(self, replace(each, **options)) for each in layout.partitions]
         for node in self.nodes:
             node.start()
         journal = self.directory / "journal"

@@ -13,7 +13,7 @@ from hsm_pool.errors import MHSMError
 from tests.simulation import stand_ins
 from tests.simulation.operators import effects
 from tests.simulation.operators.environment import DISKS
-from tests.simulation.operators.history import History, Step
+from tests.simulation.operators.history import OPTIONS, History, Step
 from tests.simulation.operators.pool import Layout, Pool
 from tests.simulation.operators.steps import backups, ceremonies, disks, faults, keys, maintenance, regions
 from tests.simulation.operators.world import Skipped, World
@@ -33,7 +33,8 @@ class Run:
         stand_ins.use(self._scheduler)
         DISKS.use(self._scheduler)
         self._machine = Machine("operators")
-        self._world = World(layouts, self._scheduler, history.sealing)
+        options = {name: OPTIONS[name] for name in history.options}
+        self._world = World(layouts, self._scheduler, options | {"sealing": history.sealing})
         self._started = 0
         self._finished = 0
         self._known_keys: dict[tuple[str, int], bytes] = {}
@@ -63,10 +64,11 @@ class Run:
         source = self._scheduler.draw.choice(list(world.regions.values()))
         if world.link is None and self._scheduler.draw.random() < 0.3:
             maintenance.raise_floor(world, source)
+        denied = disks.denied_requests(world, source)
         newest = source.store.sequence  # the next check recovers the deleted keys
         keys.check(world)
         backups.check(world)
-        disks.check(world, source, newest)
+        disks.check(world, source, newest, denied)
 
     def _perform(self, step: Step, done: stand_ins.Event) -> None:
         world = self._world

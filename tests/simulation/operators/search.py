@@ -29,6 +29,7 @@ class Search:
             "primary": Layout(directory / "primary", "1" * 32),
             "extension": Layout(directory / "extension", "1" * 32, directory / "primary"),
             "recovered": Layout(directory / "recovered", "2" * 32),
+            "heir": Layout(directory / "heir", "1" * 32),  # a recovered disk keeps its pool's ID
         }
         environment.install(directory)
         # The children inherit the modules that the product imports on first use.

@@ -18,10 +18,10 @@ class Skipped(Exception):
 
 
 class World:
-    def __init__(self, layouts: dict[str, Layout], scheduler: Scheduler, sealing: str) -> None:
+    def __init__(self, layouts: dict[str, Layout], scheduler: Scheduler, options: dict[str, Any]) -> None:
         self.scheduler = scheduler
         self._layouts = layouts
-        self._sealing = sealing
+        self._options = options
         self.primary = self.new_pool("primary")
         self.regions = {"primary": self.primary}
         self.link: Any = None
@@ -36,8 +36,9 @@ class World:
         self.undecided_files: list[bytes] = []
         """The security domain files of ceremonies that may have completed."""
 
-    def new_pool(self, name: str) -> Pool:
-        return Pool(self._layouts[name], self.scheduler, self._sealing)
+    def new_pool(self, name: str, options: dict[str, Any] | None = None) -> Pool:
+        """``options`` are partition settings. By default, they are those of the history."""
+        return Pool(self._layouts[name], self.scheduler, options or self._options)
 
     def procedure(self, topic: str, owner: object) -> Any:
         if (topic, owner) not in self.procedures:

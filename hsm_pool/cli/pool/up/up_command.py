@@ -15,7 +15,6 @@ import time
 import uuid
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
-from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -120,7 +119,8 @@ def up(
         credentials=_chosen_credentials(context, client_id, client_secret_file),
         activate=activate,
     )
-    if request.cloud and pool.tokens != "development":
+    request = recover_from.complete_request(disk, request, directory)
+    if request.cloud and request.pool.tokens != "development":
         fail(pool_settings.NO_GATEWAY, "mhsm up --help")
     if export_ca:
         _check_export_directory(export_ca)
@@ -134,7 +134,7 @@ def up(
         may_fork = is_new and (activate or pool.testing) and not foreground
         stack.enter_context(launcher.preloading() if may_fork else nullcontext())
         generated = _generate_officers() if is_new and activate else None
-        created = is_new and _create_pool(directory, pool, disk)
+        created = is_new and _create_pool(directory, pool, disk, request)
         if not created:
             launcher.discard_preloader()
         writes = start_plan.plan(directory, request, losses, created=created)
@@ -149,6 +149,7 @@ def up(
             stack.enter_context(_in_foreground(directory, start))
         stack.enter_context(start_plan.applied(directory, losses, writes))
         stack.enter_context(_settled_on_failure(directory, start))
+        recovery_fields = recover_from.show_review(disk, directory)
         if not start.joined:
             store_quota.check(directory)
         with nullcontext() if start.joined else starting.marked(directory):
@@ -179,7 +180,7 @@ def up(
         _report_failed_node(start)
         from hsm_pool.cli.pool.up import up_report
 
-        up_report.report_started(directory, states, start, disk.fields, created=created, as_json=as_json)
+        up_report.report_started(directory, states, start, recovery_fields, created=created, as_json=as_json)
 
 
 @contextmanager
@@ -255,16 +256,22 @@ def _chosen_credentials(
 
 
 def _create_pool(
-    directory: Path, options: PoolOptions, disk: recover_from.Chosen = recover_from.NO_DISK
+    directory: Path,
+    options: PoolOptions,
+    disk: recover_from.Chosen = recover_from.NO_DISK,
+    request: start_plan.Request | None = None,
 ) -> bool:
     """Create the pool. Return False if a concurrent command created it first."""
     from hsm_pool.node.provisioning import layout  # slow: it imports the X.509 library
 
-    new = replace(pool_settings.new_pool(options, find_etcd=True), disk_copy=disk.disk_copy)
+    request = request or start_plan.Request()
+    new = pool_settings.new_pool(options, find_etcd=True)
+    new = recover_from.new_pool(disk, new, request.explicit, request.cloud)
+    cloud_bytes = sum(file.stat().st_size for file in new.cloud_files.values() if isinstance(file, Path))
     if new.pool_id and new.external_store:  # the id separates the pools that share a store
         fail("--tenant-id and --external-store cannot be combined", "mhsm up --help")
     try:
-        pool_start.check_disk_space(directory, pool_start.NEW_POOL_BYTES + disk.running_bytes)
+        pool_start.check_disk_space(directory, pool_start.NEW_POOL_BYTES + disk.running_bytes + cloud_bytes)
         pool_id = layout.provision(directory, new)
     except pool_start.NotStarted as full:
         fail(str(full), "choose another --data-dir")

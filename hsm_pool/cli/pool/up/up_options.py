@@ -159,9 +159,9 @@ def _validate_address(_context: click.Context, _parameter: click.Parameter, give
 
 options: Final = combine(
     click.option(
-        "--attended",
-        is_flag=True,
-        help="Require a quorum of officers to unlock the pool whenever all partitions have stopped.",
+        "--attended/--no-attended",
+        help="Require a quorum of officers to unlock the pool whenever all partitions have stopped. It is "
+        "off in a new pool, unless --recover-from inherits it.",
     ),
     click.option(
         "--recoverable-days",

@@ -2401,6 +2401,90 @@ class DiskCopy(_message.Message):
 Global___DiskCopy: _TypeAlias = DiskCopy  # noqa: Y015
 
 @_typing.final
+class DiskReview(_message.Message):
+    """What the source of a disk recovery shows besides its ciphertext. None of it is authenticated."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class LostSettingsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
+    class NewSettingsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    FORMAT_FIELD_NUMBER: _builtins.int
+    LAST_ACTIVE_MS_FIELD_NUMBER: _builtins.int
+    LOST_SETTINGS_FIELD_NUMBER: _builtins.int
+    NEW_SETTINGS_FIELD_NUMBER: _builtins.int
+    WARNINGS_FIELD_NUMBER: _builtins.int
+    format: _builtins.int
+    """1."""
+    last_active_ms: _builtins.int
+    """When the disk was last in use, in Unix milliseconds; 0 if that is unknown."""
+    @_builtins.property
+    def lost_settings(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """The lost pool's known settings that affect access, as text, by name."""
+
+    @_builtins.property
+    def new_settings(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """The new pool's settings that a partition cannot read itself, as they were at the pool's creation."""
+
+    @_builtins.property
+    def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Damage, and what was not inherited."""
+
+    def __init__(
+        self,
+        *,
+        format: _builtins.int = ...,
+        last_active_ms: _builtins.int = ...,
+        lost_settings: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        new_settings: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        warnings: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["format", b"format", "last_active_ms", b"last_active_ms", "lost_settings", b"lost_settings", "new_settings", b"new_settings", "warnings", b"warnings"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DiskReview: _TypeAlias = DiskReview  # noqa: Y015
+
+@_typing.final
 class PartitionStateSecret(_message.Message):
     """What a partition seals to its own disk."""
 

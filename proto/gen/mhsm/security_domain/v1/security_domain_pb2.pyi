@@ -200,7 +200,9 @@ Global___Ceremony: _TypeAlias = Ceremony  # noqa: Y015
 
 @_typing.final
 class DiskRecovery(_message.Message):
-    """The state that a disk recovery restores, and its progress. Each submission is bound to the first five fields."""
+    """The state that a disk recovery restores, and its progress. Each submission is bound to the first five fields,
+    and should also be bound to the last three. The security domain's FORMAT.md defines both digests.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -212,6 +214,9 @@ class DiskRecovery(_message.Message):
     PERCENT_FIELD_NUMBER: _builtins.int
     OBJECTS_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
+    LAST_ACTIVE_MS_FIELD_NUMBER: _builtins.int
+    SETTINGS_FIELD_NUMBER: _builtins.int
+    EXCEPTIONS_FIELD_NUMBER: _builtins.int
     pool_id: _builtins.str
     """The lost pool's ID."""
     sequence: _builtins.int
@@ -226,9 +231,19 @@ class DiskRecovery(_message.Message):
     """The progress of the last SubmitShare call. The recovery continues if that call times out."""
     objects: _builtins.int
     """When complete: the number of recovered keys, secrets and certificates."""
+    last_active_ms: _builtins.int
+    """When the disk was last in use, in Unix milliseconds; 0 if that is unknown. It is not authenticated."""
     @_builtins.property
     def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """When complete: messages for the operator about what was not carried over."""
+
+    @_builtins.property
+    def settings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The new pool's settings that affect access, one line each."""
+
+    @_builtins.property
+    def exceptions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """How the new pool differs from the lost one, what is unknown about that pool, and any damage to its disk."""
 
     def __init__(
         self,
@@ -241,10 +256,13 @@ class DiskRecovery(_message.Message):
         percent: _builtins.int = ...,
         objects: _builtins.int = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
+        last_active_ms: _builtins.int = ...,
+        settings: _abc.Iterable[_builtins.str] | None = ...,
+        exceptions: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["head_digest", b"head_digest", "missing_sequence", b"missing_sequence", "objects", b"objects", "percent", b"percent", "pool_id", b"pool_id", "sequence", b"sequence", "testing", b"testing", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["exceptions", b"exceptions", "head_digest", b"head_digest", "last_active_ms", b"last_active_ms", "missing_sequence", b"missing_sequence", "objects", b"objects", "percent", b"percent", "pool_id", b"pool_id", "sequence", b"sequence", "settings", b"settings", "testing", b"testing", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1,0 +1,138 @@
+"""Reads a lost pool's settings from the directories around its disks. Nothing in them is authenticated."""
+
+from __future__ import annotations
+
+import json
+import os
+import uuid
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any, Final
+
+from hsm_pool.common import settings
+from hsm_pool.common.azure import cloud_identity, rest_formats
+from hsm_pool.common.files.regular_files import read_regular_file
+from hsm_pool.common.settings import PartitionSettings
+from hsm_pool.data_directory import auto_heal, cloud_settings, node_settings, pool_files
+from hsm_pool.data_directory.cloud_settings import CloudSettings
+from hsm_pool.limits import PARTITIONS
+from hsm_pool.node.disk_recovery import sources
+
+_FILE_BYTES_MAX: Final = 1024 * 1024
+_UNREADABLE: Final = (OSError, ValueError, LookupError, TypeError, AttributeError, RecursionError)
+
+
+@dataclass(frozen=True, slots=True)
+class LostPool:
+    node: Path
+    partition: PartitionSettings
+    other_partitions: tuple[PartitionSettings, ...]
+    directory: Path | None
+    """The node's data directory, or None if only the node is left."""
+    pool_file: dict[str, Any]
+    """The content of pool.json, or nothing if it is lost."""
+    tenant: str
+    """As a pool ID. An additional Managed HSM or an extension has the tenant of its first pool."""
+    name: str
+    cloud: CloudSettings | None
+    """None if it is unknown."""
+    rest_formats: str | None
+    auto_heal: bool
+
+
+def find(stores: Sequence[Path], pool_id: str) -> LostPool | None:
+    """Return the settings beside the first of ``stores`` that has any. A data directory is preferred."""
+    nodes = dict.fromkeys(node for store in stores for node in _with_siblings(sources.node_of(store)))
+    partitions = {node: partition for node in nodes if (partition := _partition(node, pool_id))}
+    if not partitions:
+        return None
+    directories = {node: directory for node in partitions if (directory := _data_directory(node, pool_id))}
+    node = next(iter(directories or partitions))
+    directory = directories.get(node)
+    if any(os.path.lexists(each / cloud_identity.PURGE_PROTECTION_FILE) for each in partitions):
+        partitions = {each: replace(found, purge_protection=True) for each, found in partitions.items()}
+    partition = partitions.pop(node)
+    tenant, name = _cloud_identity(node, pool_id)
+    cloud = _cloud_settings(directory) if directory else None
+    return LostPool(
+        node=node,
+        partition=partition,
+        other_partitions=tuple(partitions.values()),
+        directory=directory,
+        pool_file=_pool_file(directory) if directory else {},
+        tenant=tenant,
+        name=cloud.name if cloud and cloud.name else name,
+        cloud=cloud,
+        rest_formats=_rest_formats(node),
+        auto_heal=any(os.path.lexists(each / auto_heal.FILE) for each in directories.values()),
+    )
+
+
+def read_file(path: Path, bytes_max: int = _FILE_BYTES_MAX) -> bytes:
+    return read_regular_file(path, bytes_max)
+
+
+def _with_siblings(node: Path) -> Iterator[Path]:
+    yield node
+    if node.parent.name == "nodes":
+        yield from (pool_files.node_directory(node.parents[1], index) for index in range(PARTITIONS))
+
+
+def _partition(node: Path, pool_id: str) -> PartitionSettings | None:
+    file = node / node_settings.PARTITION_FILE
+    with suppress(*_UNREADABLE):
+        if node.parent.name == "nodes" and node.name.isdecimal():  # the inventory can replace a lost file
+            partition = node_settings.partition(node.parents[1], int(node.name))
+        else:
+            partition = settings.parse(PartitionSettings, read_file(file), file)
+        if partition.pool_id == pool_id:
+            return partition
+    return None
+
+
+def _data_directory(node: Path, pool_id: str) -> Path | None:
+    if node.parent.name != "nodes":
+        return None
+    directory = node.parents[1]
+    return directory if _pool_file(directory).get("pool_id") == pool_id else None
+
+
+def _stored_text(directory: Path, name: str) -> Iterator[bytes]:
+    """Yield a settings file, and then its copy in the inventory."""
+    with suppress(OSError, ValueError):
+        yield read_file(directory / name)
+    copy = pool_files.inventory_entries(directory).get(name)
+    if isinstance(copy, str):
+        yield copy.encode(errors="replace")
+
+
+def _pool_file(directory: Path) -> dict[str, Any]:
+    for content in _stored_text(directory, "pool.json"):
+        with suppress(*_UNREADABLE):
+            return {**json.loads(content)}
+    return {}
+
+
+def _cloud_settings(directory: Path) -> CloudSettings | None:
+    for content in _stored_text(directory, cloud_settings.FILE):
+        with suppress(ValueError):
+            return settings.parse(CloudSettings, content, directory / cloud_settings.FILE)
+    return None if os.path.lexists(directory / cloud_settings.FILE) else CloudSettings()
+
+
+def _cloud_identity(node: Path, pool_id: str) -> tuple[str, str]:
+    """Return the tenant, and the Managed HSM's name unless it is the default."""
+    with suppress(*_UNREADABLE):
+        stored = json.loads(read_file(node / "pki" / cloud_identity.SETTINGS_FILE))
+        name = CloudSettings(name=stored["hsm_name"]).name  # validates it
+        return uuid.UUID(stored["tenant_id"]).hex, "" if name == cloud_settings.DEFAULT_NAME else name
+    return pool_id, ""
+
+
+def _rest_formats(node: Path) -> str | None:
+    with suppress(OSError):
+        if (node / "pki").is_dir():
+            return rest_formats.read(node / "pki" / rest_formats.FILE) or rest_formats.LEGACY
+    return None

@@ -1,0 +1,143 @@
+"""What the operator and the officers review before a disk is recovered. See FORMAT.md.
+
+The lost pool's settings come from files that nothing authenticates. So the review does not rank them: it
+shows each setting of the new pool that affects access, and every difference from the lost pool.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Final
+
+from google.protobuf.message import DecodeError
+
+from hsm_pool.common.files.regular_files import read_own_file
+from hsm_pool.common.settings import DISK_REVIEW_FILE, PartitionSettings, PaymentSettings
+from hsm_pool.partition.backup.disk_copy import Damaged
+from mhsm.record.v1 import record_pb2
+
+FORMAT: Final = 1
+NONE: Final = "none"
+_FILE_BYTES_MAX: Final = 1024 * 1024
+_TEXT_LENGTH_MAX: Final = 1000
+_WARNINGS_MAX: Final = 30
+_PURGE_PROTECTION: Final = "purge protection"
+_RETENTION: Final = "retention of deleted keys in days"
+
+
+@dataclass(frozen=True, slots=True)
+class Review:
+    last_active_ms: int
+    settings: Mapping[str, str]
+    exceptions: tuple[str, ...]
+    """How the new pool differs from the lost one, what is unknown, and why the disk may lack changes."""
+
+
+def access_settings(settings: PartitionSettings) -> dict[str, str]:
+    """Describe a partition's settings that affect access, without anything that differs between nodes."""
+    authorities = settings.attestation_authorities
+    if settings.has_development_issuer:
+        authorities = authorities[:-1]  # the built-in one
+    strict = _yes_or_no(settings.strict)
+    if settings.strict and settings.strict_except:
+        strict += f", except for {listed(settings.strict_except)}"
+    return {
+        "attended": "yes" if settings.sealing == "none" else "no (the keys are sealed on the disks)",
+        "token issuer": _issuer(settings),
+        "initial administrators": listed(settings.initial_administrators),
+        "attestation authorities": listed(
+            f"{each.issuer} with keys from {each.keys}" for each in authorities
+        ),
+        "external key manager": settings.external_key_manager or NONE,
+        "firmware repository": settings.firmware.repository if settings.firmware else NONE,
+        "on an audit failure": settings.audit_failure,
+        _PURGE_PROTECTION: _yes_or_no(settings.purge_protection),
+        _RETENTION: str(settings.recoverable_days),
+        "key limits": f"{settings.keys_max} keys with {settings.versions_per_key_max} versions each",
+        "strict mode": strict,
+        "Payment HSM": _payment(settings.payment),
+    }
+
+
+def listed(items: Iterable[str]) -> str:
+    return ", ".join(sorted(set(items))) or NONE
+
+
+def _yes_or_no(value: bool) -> str:
+    return "yes" if value else "no"
+
+
+def _issuer(settings: PartitionSettings) -> str:
+    tokens = settings.tokens
+    if tokens is None:
+        return NONE
+    if settings.has_development_issuer:
+        return "development (built in)"
+    keys = tokens.keys
+    if Path(keys).match("issuer-keys/keys.json"):
+        keys = "the pool's cache"
+    return f"{tokens.issuer} for {tokens.audience}, with keys from {keys}"
+
+
+def _payment(payment: PaymentSettings | None) -> str:
+    if payment is None:
+        return "off"
+    ports = "also without TLS" if payment.plain_endpoint else "only with TLS"
+    return f"on, {ports}, at most {payment.pin_failures_max} PIN failures a minute"
+
+
+def serialize(
+    last_active_ms: int, lost: Mapping[str, str], new: Mapping[str, str], warnings: Iterable[str]
+) -> bytes:
+    """``new`` has only the settings that a partition cannot read itself, such as the network rules."""
+    texts = list(map(_bounded, warnings))
+    if len(texts) > _WARNINGS_MAX:
+        texts[_WARNINGS_MAX:] = [f"{len(texts) - _WARNINGS_MAX} more warnings are not shown"]
+    return record_pb2.DiskReview(
+        format=FORMAT,
+        last_active_ms=last_active_ms,
+        lost_settings={name: _bounded(value) for name, value in lost.items()},
+        new_settings={name: _bounded(value) for name, value in new.items()},
+        warnings=texts,
+    ).SerializeToString(deterministic=True)
+
+
+def _bounded(text: str) -> str:
+    text = text.encode(errors="backslashreplace").decode()  # a path need not be valid Unicode
+    if len(text) <= _TEXT_LENGTH_MAX:
+        return text
+    return f"{text[:_TEXT_LENGTH_MAX]}... ({len(text) - _TEXT_LENGTH_MAX} more characters are not shown)"
+
+
+def load(settings: PartitionSettings) -> Review:
+    """Compare a partition's current settings with the lost pool's. Raise OSError or Damaged."""
+    try:
+        content = read_own_file(Path(settings.data_directory, DISK_REVIEW_FILE), _FILE_BYTES_MAX)
+        stored = record_pb2.DiskReview.FromString(content)
+    except FileNotFoundError:  # release 1.7 created this pool
+        stored = record_pb2.DiskReview(format=FORMAT)
+    except DecodeError:
+        stored = record_pb2.DiskReview()
+    if stored.format != FORMAT:
+        raise Damaged(f"{DISK_REVIEW_FILE} is malformed, or its format is not {FORMAT}")
+    lost = stored.lost_settings
+    if lost.get(_PURGE_PROTECTION) == _yes_or_no(True):  # as core.cluster.disk_recovery.pool_record decides
+        settings = replace(settings, purge_protection=True)
+        if lost.get(_RETENTION, "").isdecimal():
+            settings = replace(
+                settings, recoverable_days=max(settings.recoverable_days, int(lost[_RETENTION]))
+            )
+    new = {name: _bounded(value) for name, value in access_settings(settings).items()}
+    new |= {name: value for name, value in sorted(stored.new_settings.items()) if name not in new}
+    exceptions = [
+        f'{name}: changed from "{lost[name]}" to "{value}"'
+        for name, value in new.items()
+        if lost.get(name, value) != value
+    ]
+    if unknown := [name for name in new if name not in lost]:
+        exceptions.append(
+            f"the new pool may be weaker, because the source does not show: {', '.join(unknown)}"
+        )
+    return Review(stored.last_active_ms, new, (*exceptions, *stored.warnings))

@@ -1,0 +1,287 @@
+"""A recovery keeps the settings that its source knows, and its review names every exception."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from contextlib import closing
+from dataclasses import fields, replace
+from pathlib import Path
+
+import pytest
+
+from hsm_pool import limits
+from hsm_pool.cli.common.exit_codes import Failure
+from hsm_pool.cli.pool.up import recover_from, start_plan
+from hsm_pool.cli.pool.up.up_command import up
+from hsm_pool.cli.pool.up.up_options import PaymentOptions
+from hsm_pool.cloud import documents
+from hsm_pool.cloud.resource_manager import state
+from hsm_pool.common import settings
+from hsm_pool.common.azure.firewall import Firewall
+from hsm_pool.data_directory import auto_heal, cloud_settings, node_settings, pool_files
+from hsm_pool.data_directory.cloud_settings import ALL_ADDRESSES, CloudSettings
+from hsm_pool.node.disk_recovery.inheritance import SETTINGS, Rule
+from hsm_pool.node.files import table
+from hsm_pool.node.provisioning import payment_settings
+from hsm_pool.node.provisioning.layout import ExternalIssuer, NewPool, provision
+from hsm_pool.node.provisioning.machines import Machines
+from hsm_pool.partition.attestation import admission_policy
+from tests.support import lost_disks
+
+pytestmark = pytest.mark.slow
+DEFAULT = NewPool(attended=False, recoverable_days=90, etcd_binary="etcd")
+CLOSED = {"publicNetworkAccess": "Disabled"}
+
+
+@pytest.fixture(scope="module")
+def disk(api_pool):
+    api_pool.down()
+    return api_pool.connection.pool_id, lost_disks.transactions(api_pool)
+
+
+@pytest.fixture
+def lose(disk, tmp_path):
+    """Create a pool's directory with these settings and one disk, and move it as the guide does."""
+
+    def create(**choices):
+        provision(tmp_path / "original", replace(DEFAULT, pool_id=disk[0], **choices))
+        lost_disks.write_log(tmp_path / "original/nodes/1/store", disk[1])
+        return (tmp_path / "original").rename(tmp_path / "lost")
+
+    return create
+
+
+@pytest.fixture
+def recover(tmp_path):
+    """Create the new pool without starting it. Return its settings, and the JSON of its review."""
+
+    def create(*sources, cloud=None, machines=None, **explicit):
+        target = tmp_path / "new"
+        shutil.rmtree(target, ignore_errors=True)
+        chosen = recover_from.choose(recover_from.Source(sources), target)
+        new = recover_from.new_pool(
+            chosen, replace(DEFAULT, **explicit), explicit, None if machines else cloud or {}
+        )
+        provision(target, new, machines)
+        return new, recover_from.show_review(chosen, target / "machine-0" if machines else target)["recovery"]
+
+    return create
+
+
+def names_in(review):
+    return {line.partition(":")[0] for line in review["exceptions"]}
+
+
+def test_every_setting_is_classified():
+    kinds = (
+        *(NewPool, CloudSettings, settings.PartitionSettings, settings.PaymentSettings),
+        *(settings.StoreSettings, settings.NodeSettings, settings.StoreMemberSettings),
+    )
+    names = {field.name for kind in kinds for field in fields(kind)} | {option.name for option in up.params}
+    assert names == set(SETTINGS)
+
+
+def test_each_setting_follows_its_rule(lose, recover, disk, tmp_path):
+    keys = tmp_path / "keys.json"
+    keys.write_text("{}")
+    repository = tmp_path / "repository"
+    (repository / "metadata").mkdir(parents=True)
+    (repository / "metadata/1.root.json").write_text("{}")
+    chosen = {
+        "attended": True,
+        "recoverable_days": 7,
+        "etcd_binary": "/another/program",
+        "tokens": ExternalIssuer("https://issuer.example", "audience", str(keys)),
+        "firmware_repository": repository,
+        "audit_failure": "continue",
+        "purge_protection": True,
+        "strict": True,
+        "strict_except": ("required-fields",),
+        "rest_formats": "1.1",
+        "testing": True,
+        "auto_heal": True,
+        "first_user_id": limits.FIRST_USER_ID + 100,
+        "administrators": ("11111111-2222-3333-4444-555555555555",),
+        "traces": settings.TraceSettings("127.0.0.1:4317"),
+        "external_key_manager": "localhost:8443",
+        "attestation_authorities": (settings.AttestationAuthority("https://attest.example", str(keys), ""),),
+        "keys_max": 5,
+        "versions_per_key_max": 6,
+        "admission_policy": admission_policy.default_document().encode(),
+        "quota_bytes": limits.STORE_QUOTA_BYTES + 1,
+        "audit_retention_mebibytes": limits.AUDIT_RETENTION_MEBIBYTES + 1,
+    }
+    ruled = {field.name for field in fields(NewPool) if SETTINGS[field.name] is not Rule.NEW}
+    assert ruled == {*chosen, "pool_id", "cloud_files"}
+    lost = lose(**chosen)
+    for source in (lost, lost / "nodes/1", lost / "nodes/1/store"):
+        new, review = recover(source)
+        assert (new.pool_id, review["exceptions"]) == (disk[0], [])
+        for name, value in chosen.items():
+            assert value != getattr(DEFAULT, name), name
+            assert getattr(new, name) == (
+                value if SETTINGS[name] is Rule.INHERITED else getattr(DEFAULT, name)
+            )
+    assert auto_heal.is_enabled(tmp_path / "new")
+
+    # The store keeps the protection of deleted keys, and the other options do not affect access.
+    without_warning = {"purge_protection", "etcd_binary", "testing", "rest_formats", "auto_heal", "traces"}
+    without_warning |= {"first_user_id", "quota_bytes", "audit_retention_mebibytes"}
+    for name in chosen.keys() - {"admission_policy"}:
+        new, review = recover(lost, **{name: getattr(DEFAULT, name)})
+        assert getattr(new, name) == getattr(DEFAULT, name)
+        assert bool(review["exceptions"]) == (name not in without_warning), name
+
+    (repository / "metadata/1.root.json").write_text('{"another": "root"}')
+    keys.unlink()
+    with pytest.raises(Failure, match=f"{keys} is missing; .* --token-issuer"):
+        recover(lost)
+    assert {"firmware repository", "attestation authorities"} <= names_in(recover(lost, tokens=None)[1])
+
+
+def test_a_remote_issuer_is_inherited_only_with_its_url(lose, recover, tmp_path):
+    issuer = ExternalIssuer("https://issuer.example", "audience", "https://issuer.example/keys", "", 600)
+    lost = lose(tokens=issuer)
+    new, review = recover(lost)
+    assert (new.tokens, review["exceptions"]) == (issuer, [])
+    assert issuer.keys in review["settings"]["remote token keys"]
+    with pytest.raises(Failure, match="where its keys are published"):
+        recover((lost / "nodes/1").rename(tmp_path / "node"))
+
+
+def test_the_gateway_and_the_payment_hsm_follow_their_rules(lose, recover, tmp_path):
+    lost = lose()
+    gateway = CloudSettings("contoso", 20_001, ("a.example",), 1, True, ALL_ADDRESSES, ("b.example",), 20_002)
+    cloud_settings.store(lost, gateway)
+    changes = {"header_bytes": 9, "pin_failures_max": 30, "plain_endpoint": "127.0.0.1:20003"}
+    payment_settings.store(lost, payment_settings.wanted(lost, changes, set()))
+    assert names_in(recover(lost)[1]) == {"gateway", "Payment HSM"}
+    inherited = cloud_settings.load(tmp_path / "new")
+    for name in (field.name for field in fields(CloudSettings)):
+        assert getattr(gateway, name) != getattr(CloudSettings(), name), name
+        assert (getattr(inherited, name) == getattr(gateway, name)) == (SETTINGS[name] is Rule.INHERITED), (
+            name
+        )
+    assert {"name", "allowed hosts"} <= names_in(
+        recover(lost, cloud={"name": "other", "listen": ALL_ADDRESSES})[1]
+    )
+
+    chosen = recover_from.choose(recover_from.Source((lost,)), tmp_path / "other")
+    for given, expected in (
+        (PaymentOptions(), PaymentOptions(True, None, None, 9, 30)),
+        (PaymentOptions(payment_header_bytes=2), PaymentOptions(True, None, None, 2, 30)),
+        (PaymentOptions(False), PaymentOptions(False)),
+    ):
+        request = recover_from.complete_request(chosen, start_plan.Request(payment=given), tmp_path / "other")
+        assert request.payment == expected
+
+
+def test_the_review_names_what_the_source_does_not_show(lose, recover, tmp_path):
+    node = (lose(attended=True) / "nodes/1").rename(tmp_path / "node")
+    new, review = recover(node)
+    (unknown,) = review["exceptions"]
+    assert new.attended
+    assert "network rules" in unknown
+    assert "attended" not in unknown
+    new, review = recover((node / "store").rename(tmp_path / "alone"))
+    (unknown,) = review["exceptions"]
+    assert (new.attended, new.pool_id, review["settings_path"]) == (False, None, None)
+    assert all(name in unknown for name in review["settings"])
+
+
+def test_settings_are_used_only_if_they_are_of_the_disks_pool(lose, recover, tmp_path):
+    provision(tmp_path / "other", replace(DEFAULT, attended=True))
+    (tmp_path / "other/nodes/1/store").rmdir()
+    (lose() / "nodes/1/store").rename(tmp_path / "other/nodes/1/store")
+    assert recover(tmp_path / "other")[1]["settings_path"] is None
+    assert recover(tmp_path / "other", tmp_path / "lost")[1]["settings_path"] == str(tmp_path / "lost")
+
+
+def test_an_edit_of_one_node_is_reported_as_text(lose, recover, capsys):
+    lost = lose(attended=True)
+    file = node_settings.partition_file(lost, 1)
+    edits = {"sealing": "platform", "initial_administrators": ["\x1b[2J\ud800" * 500]}
+    file.write_text(json.dumps(json.loads(file.read_text()) | edits))
+    assert {"attended", "initial administrators"} == names_in(recover(lost)[1])
+    assert "\x1b" not in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    "policy", ["{", admission_policy.default_document(image=bytes(48))], ids=["invalid", "other code"]
+)
+def test_an_admission_policy_that_would_stop_the_recovery_is_reported(lose, recover, policy):
+    new, review = recover(lose(admission_policy=policy.encode()))
+    assert not new.admission_policy
+    assert "admission policy" in names_in(review)
+
+
+@pytest.fixture
+def lost_cloud(lose):
+    """The files of a testing pool's cloud, with a closed firewall, a second region and a document."""
+    resources = state.Resources(
+        first_pool_network=CLOSED, first_pool_extension=state.Extension("uksouth", "1")
+    )
+    files = {
+        table.RESOURCES: state.encode(resources),
+        table.DOCUMENTS_KEY: bytes(range(32)),
+        table.CLIENT_SECRET: b"a-secret-of-the-client",
+        "token-issuer/blobs/account/content": b"blob",
+        "policy/firewall.json": Firewall(()).encode(),
+    }
+    lost = lose(cloud_files=files)
+    with closing(documents_of(lost)) as store:
+        store.put("/identity", "kind", {"name": "app"})
+        store.set_baseline()
+        store.reset("a reset")
+    return lost
+
+
+def documents_of(directory):
+    return documents.DocumentStore(directory / table.DOCUMENTS, documents.encryption_key(bytes(range(32))))
+
+
+def test_the_cloud_is_kept_without_its_signing_keys_and_test_controls(lost_cloud, recover, tmp_path):
+    assert recover(lost_cloud)[1]["exceptions"] == []
+    new = tmp_path / "new"
+    assert state.read(new / table.RESOURCES) == state.Resources(first_pool_network=CLOSED)
+    with closing(documents_of(new)) as store:
+        assert (store.get("/identity"), store.has_baseline(), store.reset_id()) == (
+            {"name": "app"},
+            False,
+            "",
+        )
+    same = {
+        str(path.relative_to(new))
+        for path in filter(Path.is_file, new.rglob("*"))
+        if (old := lost_cloud / path.relative_to(new)).is_file() and old.read_bytes() == path.read_bytes()
+    }
+    kept = {table.DOCUMENTS_KEY, table.CLIENT_SECRET, "token-issuer/blobs/account/content"}
+    assert {name for name in same if not name.endswith("rest-formats")} == kept
+
+
+@pytest.mark.parametrize("name", [table.RESOURCES, table.DOCUMENTS, table.DOCUMENTS_KEY, table.CLIENT_SECRET])
+def test_a_damaged_file_of_the_cloud_is_reported_and_opens_no_firewall(lost_cloud, recover, name):
+    content = (lost_cloud / name).read_bytes()
+    for damaged in (b"", content[:10], bytes(len(content))):
+        (lost_cloud / name).write_bytes(damaged)
+        _, review = recover(lost_cloud)
+        assert "is unusable" in "".join(review["exceptions"])
+        assert "firewall admits only" in review["settings"]["network rules"]
+
+
+def test_a_link_in_the_cloud_is_not_followed(lost_cloud, recover):
+    (lost_cloud / "token-issuer/blobs/account/link").symlink_to(lost_cloud / table.CLIENT_CA_KEY)
+    new, review = recover(lost_cloud)
+    assert "blobs is not copied" in review["exceptions"][0]
+    assert not any("blobs" in name for name in new.cloud_files)
+
+
+def test_a_pool_that_cannot_keep_the_cloud_says_so(lost_cloud, recover, tmp_path):
+    lost = "the identities, resources and policies of the simulated cloud are not inherited"
+    assert names_in(recover(lost_cloud, pool_id="a" * 32)[1]) == {"tenant", "initial administrators", lost}
+    assert not (tmp_path / "new" / table.DOCUMENTS).exists()
+    machines = Machines(("127.0.0.1", "127.0.0.2", "127.0.0.3"))
+    new, review = recover(lost_cloud, machines=machines)
+    assert names_in(review) == {"network rules", lost}
+    assert new.pool_id == pool_files.pool_settings(lost_cloud)["pool_id"]
