@@ -94,7 +94,7 @@ def new_pool(lost: LostPool, wanted: NewPool, explicit: Collection[str]) -> NewP
         "attended": partition.sealing == "none",
         "auto_heal": lost.auto_heal,
         "pool_id": None if wanted.external_store else lost.tenant,  # the ID separates the pools of a store
-        "administrators": _administrators(partition),
+        "administrators": _administrators(lost),
         "attestation_authorities": _authorities(partition),
         "firmware_repository": _firmware_repository(lost),
         "rest_formats": lost.rest_formats or wanted.rest_formats,
@@ -111,12 +111,12 @@ def new_pool(lost: LostPool, wanted: NewPool, explicit: Collection[str]) -> NewP
     return replace(wanted, **{name: value for name, value in values.items() if name not in explicit})
 
 
-def _administrators(partition: PartitionSettings) -> tuple[str, ...]:
+def _administrators(lost: LostPool) -> tuple[str, ...]:
+    """Omit the built-in principals, which a new pool adds itself."""
     built_in = [
-        development_client.object_id(partition.pool_id, name)
-        for name in ("administrator", development_client.NAME)
+        development_client.object_id(lost.tenant, name) for name in ("administrator", development_client.NAME)
     ]
-    chosen = filter(GUID.fullmatch, partition.initial_administrators)
+    chosen = filter(GUID.fullmatch, lost.partition.initial_administrators)
     return tuple(principal for principal in chosen if principal not in built_in)
 
 

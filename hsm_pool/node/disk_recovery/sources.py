@@ -39,7 +39,7 @@ def find_stores(path: Path) -> list[Path]:
 
 def node_of(store: Path) -> Path:
     """Return the directory that has the node's other files, if the store is still in it."""
-    store = store.absolute()
+    store = Path(os.path.abspath(store))  # noqa: PTH100 - a node may be a link to another disk
     if store.match(DATABASE):
         store = store.parents[2]
     if store.name != "store":  # a link to the store, or a copy of it

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
 from typing import Any
 
@@ -13,6 +13,7 @@ from hsm_pool.common import settings
 from hsm_pool.common.process.process_environment import DISABLE_HARDENING
 from hsm_pool.data_directory import cloud_settings
 from hsm_pool.data_directory.cloud_settings import CloudSettings
+from hsm_pool.data_directory.pool_files import MACHINE_FORMAT
 from hsm_pool.identity.issuer_key_cache import POOL_FIELD
 from hsm_pool.node.cloud import inherited_cloud
 from hsm_pool.node.cloud.inherited_cloud import InheritedCloud
@@ -20,7 +21,6 @@ from hsm_pool.node.disk_recovery import inheritance, inherited_admission
 from hsm_pool.node.disk_recovery.lost_pool import LostPool
 from hsm_pool.node.disk_recovery.survey import Findings
 from hsm_pool.node.provisioning.layout import ExternalIssuer, NewPool
-from hsm_pool.node.provisioning.machines import REST_URL
 from hsm_pool.partition.backup import disk_review
 from hsm_pool.partition.backup.disk_review import NONE, listed
 
@@ -30,39 +30,52 @@ def new_pool(
 ) -> NewPool:
     """``cloud_options`` has the gateway's explicit options, and is None for a pool on three machines."""
     lost = findings.lost
-    warnings = list(findings.warnings)
-    new = inheritance.new_pool(lost, wanted, explicit) if lost else wanted
-    has_cloud = cloud_options is not None and new.tokens == "development"
+    new = wanted
     gateway = CloudSettings()
     cloud = InheritedCloud()
-    if lost and has_cloud:
-        gateway = inheritance.cloud_settings_of(lost)
-        if (cloud_options or {}).get("listen", cloud_settings.LOOPBACK) != cloud_settings.LOOPBACK:
-            gateway = replace(gateway, allowed_hosts=())  # such a gateway forwards nothing
-        if lost.directory:
-            cloud = inherited_cloud.read(lost.directory, keeps_tenant=new.pool_id == lost.tenant)
-        cloud.files[cloud_settings.FILE] = settings.dump(gateway).encode()
-    if lost and lost.directory:
-        policy = inherited_admission.read(lost.directory)
-        if policy and inherited_admission.admits_new_partitions(policy, new.pool_id or ""):
-            new = replace(new, admission_policy=policy)
-        elif policy:
-            warnings.append("the lost pool's admission policy is invalid, or rejects the installed code")
-        if inherited_cloud.has_identities(lost.directory) and not (has_cloud and new.pool_id == lost.tenant):
-            warnings.append("the identities, resources and policies of the simulated cloud are not inherited")
+    warnings = list(findings.warnings)
     if lost:
-        warnings += _disagreements(lost)
-        if cloud_options is None and lost.pool_file.get(REST_URL):
-            warnings.append("the lost machines' addresses and DNS name are not inherited")
+        new = inheritance.new_pool(lost, wanted, explicit)
+        if cloud_options is not None and new.tokens == "development":
+            gateway, cloud = _cloud(lost, new, cloud_options)
+        new = replace(new, admission_policy=_admission_policy(lost, new), cloud_files=cloud.files)
+        warnings += [*_omissions(lost, new), *_disagreements(lost), *cloud.warnings]
     if measures := os.environ.get(DISABLE_HARDENING):
         warnings.append(f"the new pool was started with disabled hardening: {measures}")
-    review = disk_review.serialize(
-        findings.last_active_ms,
-        _lost_settings(lost) if lost else {},
-        _new_settings(new, pool_settings.wanted_cloud(gateway, cloud_options or {}), cloud),
-        [*warnings, *cloud.warnings],
-    )
-    return replace(new, cloud_files=cloud.files, disk_review=review)
+    lost_settings = _lost_settings(lost) if lost else {}
+    new_settings = _new_settings(new, pool_settings.wanted_cloud(gateway, cloud_options or {}), cloud)
+    review = disk_review.serialize(findings.last_active_ms, lost_settings, new_settings, warnings)
+    return replace(new, disk_review=review)
+
+
+def _cloud(lost: LostPool, new: NewPool, options: Mapping[str, Any]) -> tuple[CloudSettings, InheritedCloud]:
+    gateway = inheritance.cloud_settings_of(lost)
+    if options.get("listen", cloud_settings.LOOPBACK) != cloud_settings.LOOPBACK:
+        gateway = replace(gateway, allowed_hosts=())  # such a gateway forwards nothing
+    cloud = InheritedCloud()
+    if lost.directory:
+        cloud = inherited_cloud.read(lost.directory, keeps_tenant=new.pool_id == lost.tenant)
+    cloud.files[cloud_settings.FILE] = settings.dump(gateway).encode()
+    return gateway, cloud
+
+
+def _admission_policy(lost: LostPool, new: NewPool) -> bytes:
+    policy = inherited_admission.read(lost.directory) if lost.directory else b""
+    if policy and inherited_admission.admits_new_partitions(policy, new.pool_id or ""):
+        return policy
+    return b""
+
+
+def _omissions(lost: LostPool, new: NewPool) -> Iterator[str]:
+    if lost.directory is None:
+        return
+    if inherited_admission.read(lost.directory) != new.admission_policy:
+        yield "the lost pool's admission policy is invalid, or rejects the installed code"
+    has_same_cloud = cloud_settings.FILE in new.cloud_files and new.pool_id == lost.tenant
+    if inherited_cloud.has_identities(lost.directory) and not has_same_cloud:
+        yield "the identities, resources and policies of the simulated cloud are not inherited"
+    if lost.pool_file.get("format") == MACHINE_FORMAT:
+        yield "the lost machines' addresses and DNS name are not inherited"
 
 
 def payment_options(lost: LostPool | None, options: PaymentOptions) -> PaymentOptions:
