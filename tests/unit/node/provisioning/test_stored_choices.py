@@ -171,14 +171,17 @@ def test_no_option_is_forgotten(originals: dict[str, Path]) -> None:
     }
     # test_shared_port.py covers rest_port, and test_stored_mode.py strict_except.
     # tests/upgrade/test_rest_formats.py covers rest_formats. key_users and primary are not options.
-    # test_disk_choice.py covers disk_copy.
+    # test_disk_choice.py covers disk_copy, and test_inherited_settings.py what only a recovery sets.
+    # plan_auto_heal stores auto_heal.
     assert set(other) | {
         "rest_port",
         "strict_except",
         "rest_formats",
         "key_users",
         "primary",
-        "disk_copy",
+        "auto_heal",
+        *("disk_copy", "disk_review", "cloud_files", "admission_policy"),
+        *("quota_bytes", "audit_retention_mebibytes"),
     } == {field.name for field in fields(NewPool)}
     for name, value in other.items():
         try:
