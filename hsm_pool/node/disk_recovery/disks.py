@@ -16,7 +16,8 @@ from hsm_pool.node.provisioning.layout import STORE_PREFIX
 from hsm_pool.partition.backup import disk_copy
 from hsm_pool.partition.backup.disk_copy import DiskCopy
 
-_KEY: Final = re.compile(re.escape(STORE_PREFIX.encode()) + rb"([0-9a-f]{32})/([!-~]+)")
+_KEY: Final = re.compile(re.escape(STORE_PREFIX.encode()) + rb"([0-9a-f]{32})/([!-@\[-~]+)")
+"""No key has a capital letter. A flipped bit could otherwise give a record a second name."""
 
 
 class NoData(Unusable):
@@ -57,9 +58,12 @@ def read(store: Path, pool_id: str = "", dropped_from: int | None = None) -> tup
         raise type(error)(*error.args) from None  # its traceback would retain the disk's content
 
     # The database has no checksums. The hash chain reveals most damage, but only the quorum can verify the
-    # header, and a database that has lost its newest values looks like an older one.
+    # head and the header, and a database that has lost its newest values looks like an older one.
     is_behind = content.has_skipped(_key(disk.pool_id, disk_copy.HEAD_KEY))
-    if not is_behind and content.has_logged(copy.values[disk_copy.HEADER_KEY]):
+    are_logged = all(
+        content.has_logged(copy.values[key]) for key in (disk_copy.HEAD_KEY, disk_copy.HEADER_KEY)
+    )
+    if are_logged and not is_behind:
         return disk, copy
     from_log = _read_log_alone(store, pool_id, dropped_from)
     if from_log and from_log[0].sequence >= disk.sequence:

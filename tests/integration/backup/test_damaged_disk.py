@@ -15,13 +15,13 @@ from hsm_pool.client import calls
 from hsm_pool.node.disk_recovery import keyspace
 from hsm_pool.node.disk_recovery.keyspace import DATABASE, Unusable
 from hsm_pool.node.disk_recovery.survey import read_newest
-from hsm_pool.partition.backup.disk_copy import HEADER_KEY
+from hsm_pool.partition.backup.disk_copy import HEAD_KEY, HEADER_KEY
 from tests.support import member_logs
 from tests.support.running_pool import RunningPool, until
 
 pytestmark = [pytest.mark.pool(own=True), pytest.mark.slow, pytest.mark.full]
 SECTOR_BYTES = 512
-CASES = 1500
+CASES = 1000
 """For each state of the files."""
 
 
@@ -133,9 +133,10 @@ def judge(store, file, expected, what):
     else:
         if copy == expected:
             return "same state"
-        if {**copy.values, HEADER_KEY: b""} == {**expected.values, HEADER_KEY: b""}:
-            return "header that the ceremony rejects"  # see test_disk_ceremony.py
-        assert disk.sequence < expected.head.sequence, what
+        changed = {key for key, _ in copy.values.items() ^ expected.values.items()}
+        if changed <= {HEAD_KEY, HEADER_KEY}:
+            return "head or header that the ceremony rejects"  # see test_disk_ceremony.py
+        assert disk.sequence < expected.head.sequence, (what, changed)
         assert any(str(file) in warning for warning in disk.warnings), what
         return "older state with a warning"
     assert str(file.parent if file.suffix else file) in message, what

@@ -22,6 +22,7 @@ class World:
         self.scheduler = scheduler
         self._layouts = layouts
         self._options = options
+        self.sealing = options["sealing"]
         self.primary = self.new_pool("primary")
         self.regions = {"primary": self.primary}
         self.link: Any = None

@@ -148,7 +148,7 @@ def check(world: World) -> None:
 
 
 def _recover(world: World, file: bytes) -> None:
-    pool = world.new_pool("recovered")
+    pool = world.new_pool("recovered", {"sealing": world.sealing})
     node = pool.nodes[0]
     world.wait(lambda: node.state == "PROVISIONED")
     ceremonies.perform(world, node, "recovery", file)
