@@ -48,7 +48,7 @@ def denied_requests(world: World, pool: Pool) -> set[str]:
             key = f"keys/{name}/versions/{version}"
             requests[f"sign with {key}"] = (calls.sign(key, "ES256", bytes(32)), keys.CLIENT)
     denied = {name for name, request in requests.items() if _is_denied(node, *request)}
-    if _is_denied(node, _create(f"probe-{pool.store.sequence}")):
+    if _is_denied(node, _create(f"probe-{int(world.scheduler.now * 1e6)}")):
         denied.add("create another key")
     # A purge would change the keys that the ledger checks, so it is sent only if it must be denied.
     if world.primary.nodes[0].settings.purge_protection:
