@@ -17,7 +17,6 @@ from hsm_pool.data_directory import development_client
 from hsm_pool.data_directory.cloud_settings import CloudSettings
 from hsm_pool.identity.issuer_key_cache import DIRECTORY as KEY_CACHE
 from hsm_pool.identity.issuer_key_cache import POOL_FIELD, KeySource
-from hsm_pool.node.disk_recovery.keyspace import Unusable
 from hsm_pool.node.disk_recovery.lost_pool import LostPool, read_file
 from hsm_pool.node.provisioning import pool_firmware
 from hsm_pool.node.provisioning.layout import ExternalIssuer, NewPool
@@ -85,9 +84,6 @@ def new_pool(lost: LostPool, wanted: NewPool, explicit: Collection[str]) -> NewP
     """Return ``wanted`` with the lost pool's value in each field that ``explicit`` does not name.
 
     A setting is omitted if it is unusable here and the pool is no weaker without it.
-
-    Raises:
-        Unusable: The lost pool's token issuer is unusable here.
     """
     partition = lost.partition
     values = copied(partition, NewPool) | {
@@ -151,7 +147,6 @@ def _tokens(lost: LostPool) -> ExternalIssuer | Literal["development"] | None:
     if lost.partition.has_development_issuer:
         return "development"
     issuer = ExternalIssuer(tokens.issuer, tokens.audience, tokens.keys, tokens.keys_ca_file)
-    problem = ""
     if Path(tokens.keys).parent.name == KEY_CACHE:
         try:
             source = KeySource(**lost.pool_file[POOL_FIELD])
@@ -160,12 +155,7 @@ def _tokens(lost: LostPool) -> ExternalIssuer | Literal["development"] | None:
             )
             issuer.settings(tokens.endpoint)  # validates the fields
         except (KeyError, TypeError, ValueError):
-            problem = "the source does not show where its keys are published"
-    if not problem and (file := _missing_file(issuer.keys, issuer.keys_ca_file)):
-        problem = f"{file} is missing"
-    if problem:
-        raise Unusable(
-            f"the lost pool's token issuer is {tokens.issuer}, but {problem}; "
-            "describe that issuer, or choose another, with --token-issuer"
-        )
+            return None  # the source does not show where its keys are published
+    if _missing_file(issuer.keys, issuer.keys_ca_file):
+        return None
     return issuer

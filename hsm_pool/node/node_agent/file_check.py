@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import struct
 import sys
+from itertools import chain
 from pathlib import Path
 from typing import Final
 
@@ -26,10 +27,10 @@ def is_partition_damaged(directory: Path) -> bool:
 
 
 def is_store_damaged(store: Path) -> bool:
-    """Read the database and the log, as a recovery would. Other errors than damage raise OSError."""
+    """Read the database and the log. Other errors than damage raise OSError."""
     from google.protobuf.message import DecodeError  # the node agent does not need these modules
 
-    from hsm_pool.node.disk_recovery import bolt, wal
+    from hsm_pool.node.etcd import bolt, wal, wal_frames
 
     snapshots = store / "member" / "snap"
     if not (snapshots / "db").exists():
@@ -41,6 +42,13 @@ def is_store_damaged(store: Path) -> bool:
             for _ in database.items(b"key"):
                 pass
         wal.read(store, applied_index)
+        # A recovery skips damage that hides nothing, but etcd does not. It repairs only the end of its log.
+        is_after_damage = False
+        for record in chain.from_iterable(map(wal.scan, wal_frames.segments(store))):
+            if isinstance(record, wal.Damage):
+                is_after_damage = is_after_damage or record.size_bytes > 0
+            elif is_after_damage:
+                return True
     except (ValueError, DecodeError, struct.error):
         return True
     return False

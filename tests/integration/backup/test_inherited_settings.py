@@ -11,7 +11,6 @@ from pathlib import Path
 import pytest
 
 from hsm_pool import limits
-from hsm_pool.cli.common.exit_codes import Failure
 from hsm_pool.cli.pool.up import recover_from, start_plan
 from hsm_pool.cli.pool.up.up_command import up
 from hsm_pool.cli.pool.up.up_options import PaymentOptions
@@ -135,9 +134,9 @@ def test_each_setting_follows_its_rule(lose, recover, disk, tmp_path):
 
     (repository / "metadata/1.root.json").write_text('{"another": "root"}')
     keys.unlink()
-    with pytest.raises(Failure, match=f"{keys} is missing; .* --token-issuer"):
-        recover(lost)
-    assert {"firmware repository", "attestation authorities"} <= names_in(recover(lost, tokens=None)[1])
+    new, review = recover(lost)
+    assert new.tokens is None
+    assert {"token issuer", "firmware repository", "attestation authorities"} <= names_in(review)
 
 
 def test_a_remote_issuer_is_inherited_only_with_its_url(lose, recover, tmp_path):
@@ -146,8 +145,19 @@ def test_a_remote_issuer_is_inherited_only_with_its_url(lose, recover, tmp_path)
     new, review = recover(lost)
     assert (new.tokens, review["exceptions"]) == (issuer, [])
     assert issuer.keys in review["settings"]["remote token keys"]
-    with pytest.raises(Failure, match="where its keys are published"):
-        recover((lost / "nodes/1").rename(tmp_path / "node"))
+    new, review = recover((lost / "nodes/1").rename(tmp_path / "node"))
+    assert new.tokens is None
+    assert "token issuer" in names_in(review)
+
+
+@pytest.mark.parametrize("given", [{}, {"cloud": {"name": "contoso"}}, {"credentials": {"client_id": "id"}}])
+def test_an_option_that_needs_the_development_issuer_wins(lose, tmp_path, given):
+    """A script for release 1.7, which inherited nothing, can have such an option."""
+    chosen = recover_from.choose(recover_from.Source((lose(tokens=None),)), tmp_path / "new")
+    request = recover_from.complete_request(chosen, start_plan.Request(**given), tmp_path / "new")
+    new = recover_from.new_pool(chosen, DEFAULT, request.explicit, request.cloud)
+    assert new.tokens == ("development" if given else None)
+    assert request.pool.tokens == ("development" if given else "none")
 
 
 def test_the_gateway_and_the_payment_hsm_follow_their_rules(lose, recover, tmp_path):

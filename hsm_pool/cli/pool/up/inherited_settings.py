@@ -67,6 +67,8 @@ def _admission_policy(lost: LostPool, new: NewPool) -> bytes:
 
 
 def _omissions(lost: LostPool, new: NewPool) -> Iterator[str]:
+    if lost.partition.tokens and new.tokens is None:
+        yield "the new pool accepts no tokens; if the issuer's keys were not found, give --token-issuer"
     if lost.directory is None:
         return
     if inherited_admission.read(lost.directory) != new.admission_policy:

@@ -100,12 +100,21 @@ def complete_request(chosen: Chosen, request: Request, target: Path) -> Request:
     from hsm_pool.cli.pool.up import inherited_settings  # slow to import
 
     if is_new and "tokens" not in request.explicit and not lost.partition.has_development_issuer:
-        issuer = lost.partition.tokens.issuer if lost.partition.tokens else "none"
-        echo(f"the lost pool's token issuer is {issuer}; --token-issuer chooses another", err=True)
-        request = replace(request, pool=replace(request.pool, tokens=issuer))
+        request = _with_lost_issuer(
+            request, lost.partition.tokens.issuer if lost.partition.tokens else "none"
+        )
     if is_new or pool_files.pool_settings(target)["format"] == pool_files.POOL_FORMAT:
         request = replace(request, payment=inherited_settings.payment_options(lost, request.payment))
     return request
+
+
+def _with_lost_issuer(request: Request, issuer: str) -> Request:
+    needs_tokens = request.pool.rest_port and issuer == "none"
+    if request.cloud or request.credentials or needs_tokens:  # an explicit option wins
+        warn(f"the lost pool's token issuer is {issuer}, but your options need the development issuer")
+        return replace(request, explicit={*request.explicit, "tokens"})
+    echo(f"the lost pool's token issuer is {issuer}; --token-issuer chooses another", err=True)
+    return replace(request, pool=replace(request.pool, tokens=issuer))
 
 
 def new_pool(
@@ -116,12 +125,8 @@ def new_pool(
     if chosen.findings is None:
         return wanted
     from hsm_pool.cli.pool.up import inherited_settings  # slow to import
-    from hsm_pool.node.disk_recovery.keyspace import Unusable
 
-    try:
-        return inherited_settings.new_pool(chosen.findings, wanted, explicit, cloud_options)
-    except Unusable as error:
-        fail(str(error), _HELP, reason=REASON)
+    return inherited_settings.new_pool(chosen.findings, wanted, explicit, cloud_options)
 
 
 def show_review(chosen: Chosen, directory: Path) -> dict[str, Any]:

@@ -8,6 +8,7 @@ import shutil
 import pytest
 
 from hsm_pool.common.health.node_condition import LocalState, NodeCondition
+from hsm_pool.node.etcd import wal_frames
 from hsm_pool.node.etcd.disk_rule import Disk, Record, State
 from hsm_pool.node.node_agent import file_check
 from hsm_pool.node.node_agent.condition_rule import HANG_SECONDS, Facts, Probe, Silence, condition_of, observe
@@ -137,3 +138,8 @@ def test_the_files_of_a_real_member_count_as_damaged_only_if_they_are(tmp_path):
         damage(store)
         assert file_check.is_store_damaged(store)
         shutil.rmtree(store)
+    with member_logs.segment_of(intact).open("r+b") as file:  # a write that a power cut has interrupted
+        *_, last = wal_frames.frames(file)
+        file.seek(last.end)
+        file.write((1000).to_bytes(8, "little") + b"the start of a record")
+    assert not file_check.is_store_damaged(intact)
