@@ -40,6 +40,7 @@ T = TypeVar("T")
 
 _BLOCKING_HEALTH_SECONDS = 0.05
 """The timeout of a health check that blocks the whole process."""
+_DECIDING_HEALTH_SECONDS = 0.5
 _reopening = threading.Lock()
 _inherited: list[object] = []
 """The channels that this process inherited in a fork. Freeing them could disturb the parent's connections."""
@@ -241,7 +242,7 @@ class Pool(Methods):
             while True:
                 step = hedged_call.next(real_clock.monotonic())
                 if isinstance(step, HealthCheck):
-                    self._check_health(step.index)
+                    self._check_health(step)
                     continue
                 try:
                     if isinstance(step, Send):
@@ -378,8 +379,10 @@ class Pool(Methods):
             # The channel was closed after the stub was obtained.
             raise PoolClosed from None
 
-    def _check_health(self, index: int) -> None:
+    def _check_health(self, step: HealthCheck) -> None:
         from grpc_health.v1 import health_pb2, health_pb2_grpc
+
+        index = step.index
 
         def send(method: Callable[..., Any], seconds: float) -> Any:
             request = health_pb2.HealthCheckRequest()
@@ -394,7 +397,9 @@ class Pool(Methods):
 
         with suppress(PoolClosed):  # the call itself will raise it
             check = self._stub(health_pb2_grpc.HealthStub, index).Check
-            if green_threads.rpcs_block_process():
+            if step.decides_next_attempt:
+                record(lambda: send(check, _DECIDING_HEALTH_SECONDS))
+            elif green_threads.rpcs_block_process():
                 record(lambda: send(check, _BLOCKING_HEALTH_SECONDS))
             else:
                 send(check.future, HEALTH_SECONDS).add_done_callback(lambda done: record(done.result))

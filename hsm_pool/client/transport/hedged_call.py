@@ -9,7 +9,9 @@ has not returned yet may still take effect. A mutation is therefore reported as 
 none of its attempts is still in progress.
 
 A *sequential* client cannot run RPCs in the background (:mod:`.green_threads`). It cancels a mutation's slow
-attempt like a read's, but later, because that leaves the attempt's outcome unknown.
+attempt like a read's, but later, because that leaves the attempt's outcome unknown. A mutation is also slow
+at a healthy partition, which waits for the lease of a paused one. The client therefore checks the health of
+the next partition before it gives that partition the whole timeout.
 """
 
 from __future__ import annotations
@@ -53,6 +55,8 @@ class HealthCheck:
     """Tells the client to start a background health check of a partition."""
 
     index: int
+    decides_next_attempt: bool = False
+    """Whether a sequential client must allow time for a new connection, although the check blocks it."""
 
 
 class Balancer:
@@ -102,6 +106,8 @@ class HedgedCall:
         is_idempotent_mutation = call.kind == "mutation" and bool(getattr(call.request, "request_id", ""))
         self._is_cancellable = call.kind in {"read", "crypto"} or is_idempotent_mutation
         self.allows_parallel = is_idempotent_mutation and not sequential
+        self._checks_next_partition = is_idempotent_mutation and sequential
+        self._checked: set[int] = set()
         self.streamed = streamed
         self._deadline = deadline
         self._queue = balancer.queues.select(call, streamed=streamed)
@@ -166,6 +172,10 @@ class HedgedCall:
                 balancer.counts.late += 1
             tried = self._attempts.tried | self._in_flight.keys()
             index = balancer.rotation.choose(tried, mutation=self._attempts.mutation)
+            if self._checks_next_partition and self._silent and index not in self._checked:
+                self._checked.add(index)
+                balancer.rotation.unhealthy(index, now)  # until the check succeeds
+                return HealthCheck(index, decides_next_attempt=True)
             seconds = min(self._attempt_seconds, left)
             delay = balancer.hedging.seconds(self._method)
             self._in_flight[index] = now
@@ -238,6 +248,7 @@ class HedgedCall:
         self._is_backing_off = True
         self._hedges = 0
         self._silent.clear()
+        self._checked.clear()
         waiting_calls = self._queue.back_off(self._ticket, now, type(error).__name__)
         shared_end = min(self._deadline, now + shared_backoff_seconds(waiting_calls))
         self._not_before = max(self._not_before, shared_end)

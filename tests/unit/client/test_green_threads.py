@@ -73,3 +73,22 @@ def test_writes_leave_a_silent_partition_and_return_when_it_is_healthy(servers: 
     run(servers, patch, WRITE_UNTIL_REJECTED)
     assert first.requests("PurgeDeletedKey")[0] in second.requests("PurgeDeletedKey")
     assert first.requests("Check")
+
+
+@pytest.mark.parametrize("patch", default_cases(["gevent", "eventlet"], "gevent"))
+@pytest.mark.parametrize("paused", range(3))
+def test_a_write_waits_at_a_running_partition(servers: Servers, patch: str, paused: int) -> None:
+    """A shortened attempt fails at a running partition, which waits for the paused one's lease."""
+
+    def wait_for_lease(method, request, context):
+        if context.time_remaining() < 60:
+            servers.partitions[0].hang(method, request, context)
+
+    def never_respond(_method, request, context):
+        servers.partitions[paused].hang("any method", request, context)
+
+    for partition in servers.partitions:
+        partition.script = wait_for_lease
+    servers.partitions[paused].script = never_respond
+    run(servers, patch, "pool.purge_deleted_key('key')")
+    assert bool(servers.partitions[paused].requests("PurgeDeletedKey")) == (paused == 0)
