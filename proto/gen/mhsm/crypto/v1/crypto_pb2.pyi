@@ -68,10 +68,7 @@ class SignResponse(_message.Message):
     """The version that signed."""
     @_builtins.property
     def signatures(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
-        """One signature per digest; EC signatures are r
-
-         s (IEEE P1363).
-        """
+        """One signature per digest; EC signatures are r || s (IEEE P1363)."""
 
     def __init__(
         self,
