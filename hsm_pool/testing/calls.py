@@ -17,6 +17,7 @@ from hsm_pool.client.errors import CallIndefinite, PoolUnreachable
 from hsm_pool.client.pool import Pool
 from hsm_pool.client.region_files import condition
 from hsm_pool.client.region_pair import region_directories
+from hsm_pool.common import held_faults
 from hsm_pool.common.audit.audit_record import AuditRecord
 from hsm_pool.common.audit.audited_operations import TRAITS
 from hsm_pool.common.azure.region import LINK_CLIENT
@@ -71,8 +72,15 @@ class Calls:
         self._since = real_clock.timestamp()
         for partition in self._starts:
             # If the partition is down, the time alone selects its records.
-            with suppress(*_PARTITION_DOWN):
-                self._starts[partition] = self._pool.call(audit_calls.get_checkpoint(), partition).size
+            with suppress(*_PARTITION_DOWN, OSError):
+                self._starts[partition] = self._size(partition)
+
+    def _size(self, partition: int) -> int:
+        if _reads_disk(self._pool, partition):
+            from hsm_pool.tools.chaos import log_files  # slow to import
+
+            return log_files.size(self._pool.connection.partitions[partition])
+        return self._pool.call(audit_calls.get_checkpoint(), partition).size
 
     def find(self, operation: str = "", *, name: str = "") -> list[AuditedCall]:
         """Return the audited calls in order, optionally filtered by ``operation`` or by object ``name``.
@@ -80,7 +88,7 @@ class Calls:
         A damaged audit record is skipped with a warning.
 
         Raises:
-            MHSMError: A partition is paused, or has not restarted within a minute.
+            MHSMError: No fault is held, and a partition is paused or has not restarted within a minute.
             ValueError: ``operation`` is not a name of the audit log, such as GetSecret for SecretGet.
                 Returning an empty list would wrongly suggest that there was no such call.
         """
@@ -118,6 +126,12 @@ class Calls:
                     yield region, other, dict.fromkeys(self._starts, 0)
 
     def _read(self, pool: Pool, partition: int, start: int) -> Iterator[tuple[int, AuditRecord]]:
+        if _reads_disk(pool, partition):
+            from hsm_pool.tools.chaos import log_files  # slow to import
+
+            records = log_files.oldest_first(pool.connection.partitions[partition], start, warnings.warn)
+            yield from ((index, record) for index, record in records if record.time >= self._since)
+            return
         request = audit_pb2.QueryRecordsRequest(
             start_index=start, from_time=self._since, page_size=AUDIT_PAGE_RECORDS_MAX
         )
@@ -135,6 +149,14 @@ class Calls:
             if not page.next_page_token:
                 return
             request.page_token = page.next_page_token
+
+
+def _reads_disk(pool: Pool, partition: int) -> bool:
+    """While a fault is held, a partition may be unable to respond, or to check the caller's role."""
+    connection = pool.connection
+    return connection.partitions[partition].is_here and bool(
+        held_faults.read(Path(connection.data_directory))
+    )
 
 
 def _check_operation(operation: str) -> None:

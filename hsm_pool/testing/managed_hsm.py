@@ -9,7 +9,8 @@ import signal
 import subprocess
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
+from dataclasses import dataclass
 from functools import cached_property, partial
 from importlib import import_module
 from pathlib import Path
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
     from azure.identity import ClientAssertionCredential, ClientSecretCredential
 
     from hsm_pool.tools.chaos.result import FaultRecord
+    from hsm_pool.tools.chaos.under_test import PoolUnderTest
 
 __all__ = ["Chaos", "ManagedHSM", "PoolNotStarted"]
 
@@ -216,9 +218,9 @@ class ManagedHSM:
         """Return a new gRPC client that authenticates as the pool's client ``name``."""
         return Pool(self.connection, name, **options)
 
-    def chaos(self, note: Callable[[str], None] = print) -> Chaos:
-        """Return a fault injector for this pool. ``note`` is told what it could not check."""
-        return Chaos(self, note)
+    def chaos(self, note: Callable[[str], None] = print, *, fail_on_miss: bool = False) -> Chaos:
+        """Return a fault injector for this pool. ``note`` is told what was missed or could not be checked."""
+        return Chaos(self, note, fail_on_miss=fail_on_miss)
 
     @property
     def _rest(self) -> RestConnection:
@@ -271,59 +273,128 @@ class ProxiedManagedHSM(ManagedHSM):
         return KeyVault(self, name, azure_hosts.vault_url(name))
 
 
+@dataclass(frozen=True, slots=True)
+class _HoldArguments:
+    fault: str
+    partitions: Sequence[int | str]
+    wait_for_lease_end: bool
+    fail_on_miss: bool
+
+
 class Chaos:
     """Injects faults into the pool's processes."""
 
-    def __init__(self, pool: ManagedHSM, note: Callable[[str], None] = print) -> None:
+    def __init__(
+        self,
+        pool: ManagedHSM,
+        note: Callable[[str], None] = print,
+        *,
+        fail_on_miss: bool = False,
+        test_began: str = "",
+    ) -> None:
         from hsm_pool.tools.harness.local_pool import LocalPool
 
         self._pool = LocalPool(pool.directory)
         self._stopped: list[tuple[int, int]] = []
         self._note = note
+        self._fail_on_miss = fail_on_miss
+        self._test_began = test_began
+        self._unentered: list[_HoldArguments] = []
 
-    @contextmanager
-    def hold(self, fault: str, partition: int | Sequence[int] | None = None) -> Iterator[tuple[int, ...]]:
+    def hold(
+        self,
+        fault: str,
+        partition: int | str | Sequence[int] | None = None,
+        *,
+        wait_for_lease_end: bool = False,
+        fail_on_miss: bool | None = None,
+    ) -> AbstractContextManager[tuple[int, ...]]:
         """Keep a fault in effect while the ``with`` block runs. Blocks can be nested.
 
-        The block begins when the effect is observed. The end of the last block waits for a healthy pool.
+        The block begins when the effect is observed, and gets the affected partitions, such as that of the
+        store's leader. Its end waits for everything that the remaining faults do not keep down.
 
         Args:
             fault: A kill, pause or drain fault of ``mhsm chaos --list``, or ``isolate-partition``.
-            partition: The partition to affect, or two for ``kill-two-partitions``. By default, the first.
-
-        Yields:
-            The affected partitions, such as that of the store's leader.
+            partition: The partition to affect, or two for ``kill-two-partitions``. ``"last-used"`` selects
+                the one that served the most recent request of a client. By default, the first.
+            wait_for_lease_end: Begin the block only when the isolated partition has stopped serving.
+            fail_on_miss: Whether a miss fails the test. By default, ``--mhsm-fail-on-miss`` decides.
 
         Raises:
-            AssertionError: The fault ended before the block did.
-            ValueError: An argument is invalid.
+            ValueError: An argument is invalid. The block raises the other errors.
+            AssertionError: The fault ended before the block did, or was missed despite ``fail_on_miss``.
             RuntimeError: The pool's state does not allow the fault, or its release.
             TimeoutError: The pool did not recover. The message says what it needs.
         """
+        from hsm_pool.tools.chaos.faults import find_holdable, holds
+
+        partitions: Sequence[int | str] = ()
+        if isinstance(partition, Sequence) and not isinstance(partition, str):
+            partitions = partition
+        elif partition is not None:
+            partitions = (partition,)
+        found = find_holdable(fault)
+        holds.check_partitions(found, partitions)
+        if wait_for_lease_end:
+            holds.check_lease_wait(found)
+        if fail_on_miss is None:
+            fail_on_miss = self._fail_on_miss
+        arguments = _HoldArguments(fault, partitions, wait_for_lease_end, fail_on_miss)
+        self._unentered.append(arguments)
+        return self._hold(arguments)
+
+    @contextmanager
+    def _hold(self, arguments: _HoldArguments) -> Iterator[tuple[int, ...]]:
+        from hsm_pool.tools.chaos import misses
         from hsm_pool.tools.chaos.holding import holding
-        from hsm_pool.tools.chaos.recovery import await_recovery
         from hsm_pool.tools.chaos.under_test import PoolUnderTest
 
+        self._unentered = [each for each in self._unentered if each is not arguments]
         pool = PoolUnderTest(self._pool.directory)
-        if partition is None:
-            partition = ()
-        elif not isinstance(partition, Sequence):
-            partition = (partition,)
-
-        def recover() -> None:
-            if not self._stopped and not held_faults.read(pool.directory):
-                await_recovery(pool, _HEALED_SECONDS)
-
         held = None
         try:
-            with holding(pool, fault, partition) as held:
+            with holding(
+                pool, arguments.fault, arguments.partitions, wait_for_lease_end=arguments.wait_for_lease_end
+            ) as held:
                 yield held.nodes
+                miss = misses.find(pool, held, self._test_began)
         except Exception:
             if held:
                 with suppress(TimeoutError, NoConnection):  # do not hide the test's own error
-                    recover()
+                    self._await_recovery(pool)
             raise
-        recover()
+        self._await_recovery(pool)
+        if miss:
+            self._note(f"chaos: {miss.message}")
+            if miss.is_shown and arguments.fail_on_miss:
+                raise AssertionError(miss.message)
+
+    def _await_recovery(self, pool: PoolUnderTest) -> None:
+        from hsm_pool.tools.chaos.partial_recovery import await_partial_recovery
+        from hsm_pool.tools.chaos.recovery import await_recovery
+
+        if not self._stopped and not held_faults.read(pool.directory):
+            await_recovery(pool, _HEALED_SECONDS)
+        elif pending := await_partial_recovery(pool, _HEALED_SECONDS):
+            self._note(f"chaos: not recovered while other faults remain: {', '.join(pending)}")
+
+    def report_unentered_holds(self) -> None:
+        """Report each :meth:`hold` that no ``with`` statement has entered. The fixture's teardown calls this.
+
+        Raises:
+            AssertionError: Such a hold has ``fail_on_miss``.
+        """
+        unentered = self._unentered
+        self._unentered = []
+        failure = ""
+        for each in unentered:
+            message = f"missed: hold({each.fault!r}) had no effect, because no with statement entered it"
+            self._note(f"chaos: {message}")
+            if each.fail_on_miss:
+                failure = message
+        if failure:
+            raise AssertionError(failure)
 
     def kill(self, partition: int) -> None:
         """Kill a partition (SIGKILL). It restarts within seconds; :meth:`hold` keeps it dead."""

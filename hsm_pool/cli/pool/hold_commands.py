@@ -19,18 +19,35 @@ from hsm_pool.limits import PARTITIONS, START_SECONDS_MAX
 _PARTITION = click.IntRange(0, PARTITIONS - 1)
 
 
+class _PartitionOrLastUsed(click.ParamType):
+    name = "partition"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        if value == "last-used":
+            return value
+        return _PARTITION.convert(value, param, ctx)
+
+
 @click.command()
 @click.argument("fault")
 @click.option(
     "--partition",
     "partitions",
-    type=_PARTITION,
-    metavar="N",
+    type=_PartitionOrLastUsed(),
+    metavar="N|last-used",
     multiple=True,
-    help="Partition to affect; twice for kill-two-partitions. By default, the first on this machine.",
+    help="Partition to affect; twice for kill-two-partitions. last-used is the one that served the most "
+    "recent request of a client. By default, the first on this machine.",
+)
+@click.option(
+    "--wait-for-lease-end",
+    is_flag=True,
+    help="With isolate-partition, return only when the partition has stopped serving.",
 )
 @directory_options
-def hold(fault: str, partitions: tuple[int, ...], data_dir: Path, as_json: bool) -> None:
+def hold(
+    fault: str, partitions: tuple[int | str, ...], wait_for_lease_end: bool, data_dir: Path, as_json: bool
+) -> None:
     """Keep a process dead or paused, or a partition drained or isolated.
 
     FAULT is a kill, pause or drain fault of "mhsm chaos --list", or isolate-partition, which needs a pool
@@ -43,10 +60,12 @@ def hold(fault: str, partitions: tuple[int, ...], data_dir: Path, as_json: bool)
     with _usage_errors():
         found = find_holdable(fault)
         holds.check_partitions(found, partitions)
+        if wait_for_lease_end:
+            holds.check_lease_wait(found)
     pool = PoolUnderTest(data_dir.absolute())
     with _pool_errors():
         held = holds.prepare(pool, found, partitions)
-        holds.begin(pool, held)
+        holds.begin(pool, held, wait_for_lease_end=wait_for_lease_end)
     report(_document(held), as_json=as_json, text=f"holding {held}", next_steps="mhsm fault release")
 
 
@@ -59,40 +78,63 @@ def hold(fault: str, partitions: tuple[int, ...], data_dir: Path, as_json: bool)
     default=60,
     show_default=True,
     metavar="SECONDS",
-    help="How long to wait for a healthy pool. With 0, its health is not checked.",
+    help="How long to wait for the pool to recover. With 0, its health is not checked.",
+)
+@click.option(
+    "--fail-on-miss",
+    is_flag=True,
+    help="After the release, exit with 1 if the clients missed a fault, a fault had ended early, or none was "
+    "held.",
 )
 @directory_options
-def release(fault: str | None, partition: int | None, timeout: int, data_dir: Path, as_json: bool) -> None:
+def release(
+    fault: str | None, partition: int | None, timeout: int, fail_on_miss: bool, data_dir: Path, as_json: bool
+) -> None:
     """Release all faults that are held on this machine, or those named FAULT.
 
-    If none remains, the command waits until the pool is healthy. If the pool does not recover, the command
-    says what it needs, and exits with 3 if it is locked or not activated, and otherwise with 5.
+    The command reports a fault that the clients missed, because they sent no request or used another
+    partition. It then waits for everything that the remaining faults do not keep down. If none remains and
+    the pool does not recover, the command says what it needs, and exits with 3 if it is locked or not
+    activated, and otherwise with 5.
     """
     from hsm_pool.client.connection import load_running
+    from hsm_pool.tools.chaos import misses
     from hsm_pool.tools.chaos.faults import find_holdable, holds
+    from hsm_pool.tools.chaos.partial_recovery import await_partial_recovery
     from hsm_pool.tools.chaos.under_test import PoolUnderTest
+
+    def is_selected(each: Hold) -> bool:
+        return fault in {None, each.fault} and partition in {None, *each.nodes}
 
     if fault is not None:
         with _usage_errors():
             find_holdable(fault)
     pool = PoolUnderTest(data_dir.absolute())
     with _pool_errors():
-        lasted = holds.end(
-            pool, lambda each: fault in {None, each.fault} and partition in {None, *each.nodes}
-        )
+        selected = filter(is_selected, held_faults.read(pool.directory))
+        missed = {each: miss for each in selected if (miss := misses.find(pool, each))}
+        lasted = holds.end(pool, is_selected)
         if not any(entry.is_here for entry in load_running(pool.directory).partitions):
             fail("a fault must be released on the machine that holds it", "mhsm status")
         remaining = held_faults.read(pool.directory)
         lines = [f"released {each}{'' if lasted[each] else ', which had ended early'}" for each in lasted]
-        lines = lines or ["no fault was released"]
+        outcome = "; ".join(lines) or "no fault was released"
+        lines = [*(lines or [outcome]), *(miss.message for miss in missed.values())]
         if timeout and not remaining:
-            _await_recovery(pool.directory, timeout, "; ".join(lines))
+            _await_recovery(pool.directory, timeout, outcome)
             lines.append("the pool is healthy")
-    document = {
-        "released": [_document(each) | {"ended_early": not lasted[each]} for each in lasted],
-        "held": [_document(each) for each in remaining],
-    }
-    report(document, as_json=as_json, text=[*lines, *(f"still holding {each}" for each in remaining)])
+        elif timeout and lasted and (pending := await_partial_recovery(pool, timeout)):
+            lines.append(f"not recovered while other faults remain: {', '.join(pending)}")
+    lines += (f"still holding {each}" for each in remaining)
+    if fail_on_miss and not all(lasted.values()):
+        raise Failure("; ".join(lines), reason="FAULT_ENDED_EARLY", definite=False)
+    if fail_on_miss and (not lasted or any(miss.is_shown for miss in missed.values())):
+        raise Failure("; ".join(lines), reason="FAULT_MISSED", definite=not lasted)
+    released = {each: _document(each) | {"ended_early": not lasted[each]} for each in lasted}
+    for each in missed.keys() & released.keys():
+        released[each]["miss"] = missed[each].kind
+    document = {"released": list(released.values()), "held": [_document(each) for each in remaining]}
+    report(document, as_json=as_json, text=lines)
 
 
 def _await_recovery(directory: Path, seconds: int, outcome: str) -> None:

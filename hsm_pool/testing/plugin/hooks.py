@@ -40,6 +40,7 @@ _LOOKUP_EVENTS = frozenset({"socket.getaddrinfo", "socket.gethostbyname"})
 _INI_OPTIONS = (
     *("mhsm_strict", "mhsm_strict_except", "mhsm_seed_files", "mhsm_azure_policy"),
     *("mhsm_reuse", "mhsm_proxy", "mhsm_allow_hosts", "mhsm_client_id", "mhsm_client_secret"),
+    "mhsm_fail_on_miss",
 )
 
 
@@ -68,6 +69,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addini("mhsm_allow_hosts", hosts, type="args")
     parser.addini("mhsm_client_id", "a GUID that the pool accepts as the development client's ID")
     parser.addini("mhsm_client_secret", "the development client's secret; by default, a random one")
+    miss = "fail a test that misses a fault which it holds, instead of listing the miss after the run"
+    group.addoption("--mhsm-fail-on-miss", action="store_true", help=miss)
+    parser.addini("mhsm_fail_on_miss", miss, type="bool")
     group.addoption("--mhsm-access-report", action="store_true", help="show the roles that the tests need")
     output = "save the access report in a new file: .json, .sh (az), .bicep, .yaml (a seed), or else text"
     group.addoption("--mhsm-access-output", metavar="FILE", help=output)
@@ -296,6 +300,11 @@ def managed_hsm_chaos(_mhsm_pool: Session, request: pytest.FixtureRequest) -> It
 
     The pool is returned to a healthy state after the test.
     """
-    chaos = _mhsm_pool.chaos(request.node.nodeid)
+    options = {}
+    if request.config.getoption("mhsm_fail_on_miss") or request.config.getini("mhsm_fail_on_miss"):
+        options["fail_on_miss"] = True  # older simulators reject it
+    chaos = _mhsm_pool.chaos(request.node.nodeid, **options)
     yield chaos
     chaos.heal()
+    if hasattr(chaos, "report_unentered_holds"):  # older simulators lack it
+        chaos.report_unentered_holds()

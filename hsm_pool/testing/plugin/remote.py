@@ -51,6 +51,8 @@ class Server:
         except OSError as error:
             raise SimulatorError(f"{launcher.command[0]}: {error.strerror}. {launcher.remedy}") from None
         assert self._process.stdin
+        if hasattr(os, "register_at_fork"):
+            os.register_at_fork(after_in_child=partial(_detach, self._process.stdin))
         self._channel = Channel(self._process.stdin, _respond_with_file)
         threading.Thread(target=self._channel.receive, args=(self._process.stdout,), daemon=True).start()
         self._logger = threading.Thread(target=self._copy_log, args=(self._process.stderr,), daemon=True)
@@ -160,6 +162,13 @@ class _Remote:
 
     def __del__(self) -> None:
         self._server.release(self._number)
+
+
+def _detach(pipe: IO[bytes]) -> None:
+    """A forked worker would keep the server running, and its faults held, after the test is killed."""
+    if not pipe.closed:
+        with Path(os.devnull).open("wb") as nothing:
+            os.dup2(nothing.fileno(), pipe.fileno(), inheritable=False)
 
 
 def _reference(value: object) -> Any:

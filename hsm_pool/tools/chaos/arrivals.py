@@ -8,19 +8,12 @@ from datetime import datetime
 from typing import Final
 
 from hsm_pool.common.audit.audit_record import AuditRecord
-from hsm_pool.common.azure.region import LINK_CLIENT
 from hsm_pool.tools.access_report.logs import Logs
+from hsm_pool.tools.chaos.client_requests import ADMINISTRATOR, is_request
 from hsm_pool.tools.chaos.lost_writes import SCOPE_PREFIX
 from hsm_pool.tools.chaos.result import Arrivals, FaultRecord
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
 
-_ADMINISTRATOR: Final = "client/administrator"
-_ENVELOPES: Final = frozenset({"StreamOperations", "StreamCalls", "BatchWrite"})
-"""Each operation in these has its own record."""
-_OUTSIDE_DATA_PLANE: Final = frozenset(
-    {"VaultPut", "VaultPatch", "VaultDelete", "VaultRecover", "VaultPurge", "PaymentHostCommand"}
-)
-"""These count too. The cloud process sends other requests outside the data plane even if no program runs."""
 _AFFECT_LOGS: Final = frozenset({"clock-jump", "lost-disk", "flipped-octets", "damaged-log", "power-cut"})
 """Faults after which records may be missing or have wrong times."""
 _UNLOCKING: Final = frozenset({"InitRecovery", "SubmitShare", "CancelCeremony"})
@@ -69,16 +62,13 @@ def count_arrivals(
 def _is_from_user(record: AuditRecord) -> bool:
     """Return False for the requests of the pool's own processes, of the checkers and of the faults."""
     operation = record.operation
-    traits = record.traits
-    if record.principal in {"", f"client/{LINK_CLIENT}"} or traits.routine or operation in _ENVELOPES:
-        return False
-    if record.principal == _ADMINISTRATOR:
+    if record.principal == ADMINISTRATOR:
         if operation in _UNLOCKING:
             return False
         if operation in {"CreateRoleAssignment", "DeleteRoleAssignment"}:
             # The record of a failed or repeated request may have no scope.
             return bool(record.role_scope) and not record.role_scope.startswith(SCOPE_PREFIX)
-    return traits.data_plane or traits.in_vault_log or operation in _OUTSIDE_DATA_PLANE
+    return is_request(record)
 
 
 def _may_be_from_workload(record: AuditRecord) -> bool:

@@ -20,16 +20,19 @@ _RUN: Final = secrets.token_hex(8)
 """With the process id, which a later process may reuse, this identifies a holder."""
 _UNLESS_DISMISSED: Final = 'read -r line || exec "$@"'
 """Runs a command if its standard input closes without a line, because this process was killed."""
+_watcher_pipes: set[int] = set()
 
 
 @contextmanager
-def holding(pool: PoolUnderTest, name: str, partitions: Sequence[int]) -> Iterator[Hold]:
+def holding(
+    pool: PoolUnderTest, name: str, partitions: Sequence[int | str], *, wait_for_lease_end: bool = False
+) -> Iterator[Hold]:
     """See ``managed_hsm_chaos.hold``. This does not wait for the pool to recover."""
     hold = holds.prepare(pool, find_holdable(name), partitions)
     holder = f"{_RUN}-{os.getpid()}-"
     hold = hold._replace(id=holder + hold.id)
     with _released_after_kill(pool, holder):
-        holds.begin(pool, hold)
+        holds.begin(pool, hold, wait_for_lease_end=wait_for_lease_end)
         try:
             yield hold
         finally:
@@ -48,10 +51,25 @@ def _released_after_kill(pool: PoolUnderTest, holder: str) -> Iterator[None]:
         stderr=subprocess.DEVNULL,
         start_new_session=True,
     )
+    assert watcher.stdin
+    pipe = watcher.stdin.fileno()
+    _watcher_pipes.add(pipe)
     try:
         yield
     finally:
+        _watcher_pipes.discard(pipe)
         watcher.communicate(b"\n")
+
+
+def _detach_from_watchers() -> None:
+    """A forked worker would keep the pipes open after this process is killed."""
+    while _watcher_pipes:
+        with Path(os.devnull).open("wb") as nothing:
+            # The pipe's file object still owns the descriptor, so it must stay valid.
+            os.dup2(nothing.fileno(), _watcher_pipes.pop(), inheritable=False)
+
+
+os.register_at_fork(after_in_child=_detach_from_watchers)
 
 
 def _release_abandoned(directory: str, holder: str) -> None:

@@ -126,6 +126,11 @@ class PoolUnderTest(LocalPool):
             if status and status.leader == status.header.member_id:
                 yield index
 
+    def known_leaders(self, nodes: Sequence[int]) -> dict[int, int]:
+        """Return the leader's member ID, or 0, according to each of these nodes' members that responds."""
+        statuses = zip(nodes, self._store_statuses(nodes), strict=True)
+        return {node: status.leader for node, status in statuses if status}
+
     def wait_for_all_regions(self) -> None:
         """Wait until each region is healthy, and has the changes that the other one has made so far.
 

@@ -142,14 +142,14 @@ class LocalPool:
             return None
         return members.index(leaders.pop())
 
-    def _store_statuses(self) -> Iterator[rpc_pb2.StatusResponse | None]:
+    def _store_statuses(self, nodes: Sequence[int] = PARTITIONS) -> Iterator[rpc_pb2.StatusResponse | None]:
         connection = self.connection
         credentials = tls_credentials(connection.store)
         # With default options, gRPC's reconnect backoff for a failed member grows to minutes.
         options = (*channels.OPTIONS, DIRECT)
-        for entry in connection.partitions:
+        for node in nodes:
             status = None
-            channel = grpc.secure_channel(entry.store_endpoint, credentials, options)
+            channel = grpc.secure_channel(connection.partitions[node].store_endpoint, credentials, options)
             with channel, contextlib.suppress(grpc.RpcError):
                 status = rpc_pb2_grpc.MaintenanceStub(channel).Status(
                     rpc_pb2.StatusRequest(), timeout=real_clock.RpcTimeout(_STATUS_SECONDS)

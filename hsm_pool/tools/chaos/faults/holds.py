@@ -7,17 +7,23 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final
 
-from hsm_pool.client.connection import load_running
+from hsm_pool.client import real_clock
+from hsm_pool.client.connection import Connection, load_running
 from hsm_pool.client.waiting import attempts, wait_until
 from hsm_pool.common import held_faults
 from hsm_pool.common.files.file_locks import try_lock
 from hsm_pool.common.held_faults import Action, Hold
 from hsm_pool.data_directory import node_settings
+from hsm_pool.tools.chaos import client_requests
 from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault, Scope, not_injected
 from hsm_pool.tools.chaos.faults.hold_actions import action_of, affected_processes
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
 from hsm_pool.tools.harness.local_pool import PARTITIONS
 
+LAST_USED: Final = "last-used"
+"""Selects the partition that served the most recent request of a client."""
+_TIME_SEPARATOR: Final = "@"
+"""The time is a part of a hold's id, because processes of release 1.7 ignore a list with any new field."""
 _READY_SECONDS: Final = 15.0
 """How long a target may take to recover from an earlier fault."""
 _EFFECT_SECONDS: Final = 15.0
@@ -33,19 +39,32 @@ class HoldFailed(RuntimeError):
         self.reason = reason
 
 
-def check_partitions(fault: Fault, partitions: Sequence[int]) -> None:
+def check_partitions(fault: Fault, partitions: Sequence[int | str]) -> None:
     """Raise ValueError unless the fault can be held at these partitions. They may be empty."""
     assert fault.scope
     count = fault.scope.selectable_nodes
     for index in partitions:
-        if type(index) is not int or index not in PARTITIONS:
-            raise ValueError(f"partition must be 0, 1 or 2, got {index!r}")
+        if index != LAST_USED and (type(index) is not int or index not in PARTITIONS):
+            raise ValueError(f"partition must be 0, 1 or 2, or {LAST_USED!r}, got {index!r}")
     if partitions and not len(partitions) == len(set(partitions)) == count:
         expected = ("no partition", "one partition", "two different partitions")[count]
         raise ValueError(f"{fault.name} takes {expected}")
+    if LAST_USED in partitions and count > 1:
+        raise ValueError(f"{fault.name} takes two partition numbers, and not {LAST_USED}")
 
 
-def prepare(pool: PoolUnderTest, fault: Fault, partitions: Sequence[int]) -> Hold:
+def check_lease_wait(fault: Fault) -> None:
+    assert fault.scope
+    if fault.scope.action is not Action.ISOLATE:
+        raise ValueError(f"only isolate-partition can wait for the end of a lease, got {fault.name}")
+
+
+def start_time(hold: Hold) -> str:
+    """Return when a hold was prepared, in the format of audit records; "" if release 1.7 prepared it."""
+    return hold.id.partition(_TIME_SEPARATOR)[2]
+
+
+def prepare(pool: PoolUnderTest, fault: Fault, partitions: Sequence[int | str]) -> Hold:
     """Choose the targets, and change nothing. Raises ValueError, NoConnection or HoldFailed."""
     scope = fault.scope
     assert scope
@@ -64,18 +83,30 @@ def prepare(pool: PoolUnderTest, fault: Fault, partitions: Sequence[int]) -> Hol
         parts = tuple(part for part in parts if part != "store_member")
     if not parts:
         raise HoldFailed(f"{fault.name} cannot be held here: the pool uses an external etcd cluster")
-    nodes = tuple(sorted(partitions or _default_nodes(pool, scope, local)))
+    now = real_clock.timestamp()
+    chosen = [_last_used(connection, now) if each == LAST_USED else int(each) for each in partitions]
+    nodes = tuple(sorted(chosen or _default_nodes(pool, scope, local)))
     machines = set(nodes)
     if scope.action is Action.DRAIN or "fabric_controller" in scope.parts:
         machines = {0}
     elif scope.action is Action.KILL_POOL:
         machines = set(PARTITIONS)
-    hold = Hold(secrets.token_hex(8), fault.name, scope.action, nodes, parts)
+    hold = Hold(f"{secrets.token_hex(8)}{_TIME_SEPARATOR}{now}", fault.name, scope.action, nodes, parts)
     if machines <= set(local):
         return hold
     if len(machines) > 1:
         raise HoldFailed(f"{fault.name} affects several machines; hold a fault on each of them instead")
     raise HoldFailed(f"{hold} must be held on machine {min(machines)}, with its data directory")
+
+
+def _last_used(connection: Connection, now: str) -> int:
+    try:
+        requests = client_requests.read(connection, now)
+    except OSError as error:
+        raise HoldFailed(f"the last-used partition is unknown, because {error}") from None
+    if not requests:
+        raise HoldFailed("no partition has served a client recently; send a request before the hold")
+    return requests[-1].partition
 
 
 def _default_nodes(pool: PoolUnderTest, scope: Scope, local: list[int]) -> list[int]:
@@ -96,7 +127,7 @@ def conflict(first: Hold, second: Hold) -> bool:
     return bool(overlap) and (len(actions) == 1 or actions <= _ON_PROCESSES)
 
 
-def begin(pool: PoolUnderTest, hold: Hold) -> None:
+def begin(pool: PoolUnderTest, hold: Hold, *, wait_for_lease_end: bool = False) -> None:
     """Apply a fault, and wait for its effect. After HoldFailed or an interruption, the fault is undone."""
     action = action_of(pool, hold)
     with _locked(pool):
@@ -111,7 +142,9 @@ def begin(pool: PoolUnderTest, hold: Hold) -> None:
         try:
             held_faults.write(pool.directory, [*others, hold])
             action.apply()
-            is_observed = wait_until(action.is_observed, _EFFECT_SECONDS)
+            is_observed = wait_until(action.is_observed, _EFFECT_SECONDS) and (
+                not wait_for_lease_end or wait_until(lambda: _has_no_lease(pool, hold), _EFFECT_SECONDS)
+            )
         except RuntimeError as error:
             problem = str(error)
         finally:
@@ -119,6 +152,11 @@ def begin(pool: PoolUnderTest, hold: Hold) -> None:
                 _end(pool, hold)
         if not is_observed:
             raise HoldFailed(f"{hold} was not held: {problem}")
+
+
+def _has_no_lease(pool: PoolUnderTest, hold: Hold) -> bool:
+    status = pool.status(*hold.nodes)
+    return bool(status and not status.fresh)
 
 
 def lasts(pool: PoolUnderTest, hold: Hold) -> bool:

@@ -1,0 +1,65 @@
+"""Finds the latest requests of a pool's clients in the audit logs, and the partitions that served them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from hsm_pool.client.connection import Connection, PartitionConnection
+from hsm_pool.common.audit.audit_record import AuditRecord
+from hsm_pool.common.azure.region import LINK_CLIENT
+from hsm_pool.limits import AUDIT_SCAN_RECORDS_MAX
+from hsm_pool.tools.chaos import log_files
+
+ADMINISTRATOR: Final = "client/administrator"
+"""The principal of the fixtures, the status and the other tools."""
+_ENVELOPES: Final = frozenset({"StreamOperations", "StreamCalls", "BatchWrite"})
+"""Each operation in these has its own record."""
+_OUTSIDE_DATA_PLANE: Final = frozenset(
+    {"VaultPut", "VaultPatch", "VaultDelete", "VaultRecover", "VaultPurge", "PaymentHostCommand"}
+)
+"""These count too. The cloud process sends other requests outside the data plane even if no program runs."""
+_EARLIER_REQUESTS: Final = 200
+"""How far each log is read beyond the period. A record has the time when its request began, but is written
+at the end, so the logs are only roughly in order."""
+
+
+class Request(NamedTuple):
+    time: str
+    partition: int
+    client: tuple[str, str]
+    """The identity and the User-Agent, because a record does not identify its connection."""
+    is_rest: bool
+
+
+def is_request(record: AuditRecord) -> bool:
+    """Return False for the records that the pool's own processes and polling cause."""
+    traits = record.traits
+    if record.principal in {"", f"client/{LINK_CLIENT}"} or traits.routine or record.operation in _ENVELOPES:
+        return False
+    return traits.data_plane or traits.in_vault_log or record.operation in _OUTSIDE_DATA_PLANE
+
+
+def read(connection: Connection, since: str) -> list[Request]:
+    """Return the clients' requests from ``since`` and the last ones before it, oldest first.
+
+    Raises:
+        OSError: A log cannot be read on this machine, or has too many records in the period.
+    """
+    return sorted({request for each in connection.partitions for request in _read_log(each, since)})
+
+
+def _read_log(partition: PartitionConnection, since: str) -> Iterator[Request]:
+    earlier = 0
+    for count, record in enumerate(log_files.newest_first(partition), start=1):
+        is_earlier = record.time < since
+        if is_request(record) and record.principal != ADMINISTRATOR:
+            client = record.identity, record.user_agent
+            yield Request(record.time, record.partition, client, is_rest=bool(record.uri))
+            earlier += is_earlier
+        if earlier == _EARLIER_REQUESTS or (count >= AUDIT_SCAN_RECORDS_MAX and is_earlier):
+            return
+        if count >= AUDIT_SCAN_RECORDS_MAX:
+            raise log_files.LogUnavailable(
+                f"partition {partition.index} has more than {AUDIT_SCAN_RECORDS_MAX} new audit records"
+            )

@@ -1,0 +1,96 @@
+"""Decides from the audit logs whether the clients missed a held fault.
+
+A request to a dead or paused partition leaves no record. The logs can therefore show a miss, but they cannot
+prove that a client met the fault.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Sequence
+from enum import StrEnum
+from typing import NamedTuple
+
+from hsm_pool.client.connection import NoConnection
+from hsm_pool.common.held_faults import Action, Hold
+from hsm_pool.tools.chaos import client_requests
+from hsm_pool.tools.chaos.client_requests import Request
+from hsm_pool.tools.chaos.faults import holds
+from hsm_pool.tools.chaos.faults.hold_actions import affected_processes
+from hsm_pool.tools.chaos.under_test import PoolUnderTest
+from hsm_pool.tools.harness.local_pool import PARTITIONS
+
+
+class Kind(StrEnum):
+    """The values of ``miss`` in the JSON of ``mhsm fault release``."""
+
+    NO_REQUEST = "NO_REQUEST"
+    OTHER_PARTITION = "OTHER_PARTITION"
+    NOT_CHECKED = "NOT_CHECKED"
+
+
+class Miss(NamedTuple):
+    kind: Kind
+    message: str
+
+    @property
+    def is_shown(self) -> bool:
+        """Whether the logs show the miss. Otherwise it is only possible."""
+        return self.kind is not Kind.NOT_CHECKED
+
+
+def find(pool: PoolUnderTest, hold: Hold, test_began: str = "") -> Miss | None:
+    """Call this before the release, so that later requests do not count."""
+    since = holds.start_time(hold)
+    if not since:  # release 1.7 began it
+        return None
+    try:
+        own, *others = (client_requests.read(region.connection, since) for region in pool.regions())
+    except (OSError, NoConnection) as error:
+        return Miss(Kind.NOT_CHECKED, f"not checked: whether a request met {hold}, because {error}")
+    if any(request.time >= since for requests in others for request in requests):
+        return None  # a client may have failed over to the other region
+    return judge(hold, since, own, test_began=test_began, has_other_region=bool(others))
+
+
+def judge(
+    hold: Hold,
+    since: str,
+    requests: Sequence[Request],
+    *,
+    test_began: str = "",
+    has_other_region: bool = False,
+) -> Miss | None:
+    """``requests`` are in order, and include the last ones before the hold began at ``since``."""
+    held = {node for node, part in affected_processes(hold) if part == "partition"}
+    before = [request for request in requests if request.time < since]
+    during = requests[len(before) :]
+    if not during:
+        if hold.action is Action.KILL_POOL or (len(held) == len(PARTITIONS) and not has_other_region):
+            return None  # nothing could have recorded a request, and none could have avoided the fault
+        message = f"missed: no request was served during {hold}"
+        if held and hold.action in {Action.KILL, Action.PAUSE}:
+            message += "; either none was sent, or all went to a partition that could not record them"
+        return Miss(Kind.NO_REQUEST, message)
+    if not held or _may_have_used(held, [each for each in before if each.time >= test_began], during):
+        return None
+    if _may_have_used(held, before, during):
+        reason = "only the requests of an earlier test show a client at that partition"
+        return Miss(Kind.NOT_CHECKED, f"not checked: whether a request met {hold}, because {reason}")
+    served = " and ".join(map(str, sorted({request.partition for request in during})))
+    return Miss(Kind.OTHER_PARTITION, f"missed: the clients were using partition {served} during {hold}")
+
+
+def _may_have_used(held: Collection[int], before: Sequence[Request], during: Sequence[Request]) -> bool:
+    if before and before[-1].partition in held:
+        return True
+    previous = {request.client: request.partition for request in before}
+    used = defaultdict(set)
+    for request in during:
+        used[request.client].add(request.partition)
+        # A REST client stays with its connection, but a gRPC client can choose a partition for each request.
+        last = previous.get(request.client, request.partition)
+        if last in held or not request.is_rest:
+            used[request.client].add(last)
+    # A client that uses several partitions has probably tried the held one too.
+    return any(len(each) > 1 or not each.isdisjoint(held) for each in used.values())

@@ -1,0 +1,79 @@
+"""A user's pytest run aims a fault at an Azure SDK client, and learns of a miss."""
+
+from __future__ import annotations
+
+import sys
+import zipfile
+from pathlib import Path
+
+import pytest
+
+from tests.chaos.test_holds_in_pytest import PYTEST
+from tests.support.azure_programs import documented_program
+from tests.support.light_plugin import build_wheel
+from tests.support.unprivileged_machine import Machine, unprivileged_machine
+
+pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.timeout(900)]
+
+OTHER_TESTS = """
+import pytest
+
+@pytest.fixture
+def signer(managed_hsm):
+    keys = KeyClient(managed_hsm.url, managed_hsm.credential, read_timeout=2, retry_total=0)
+    signer = keys.get_cryptography_client(keys.create_ec_key("other").name)
+    sign(signer, 5)
+    return signer
+
+def test_without_retries(signer, managed_hsm_chaos):
+    with pytest.raises(ServiceResponseError), managed_hsm_chaos.hold("pause-partition", "last-used"):
+        sign(signer, 1)
+
+def test_elsewhere(signer, managed_hsm_chaos, mhsm_calls):
+    sign(signer, 5)
+    used = mhsm_calls.find("KeySign")[-1].record["properties"]["partition"]
+    with managed_hsm_chaos.hold("pause-partition", (used + 1) % 3):
+        sign(signer, 5)
+
+def test_not_entered(managed_hsm_chaos):
+    managed_hsm_chaos.hold("kill-partition")
+"""
+
+
+@pytest.fixture
+def machine(tmp_path):
+    guide = documented_program("guides/testing/chaos.md", "## Test a client's failover")
+    (tmp_path / "test_user.py").write_text(guide + OTHER_TESTS)
+    with unprivileged_machine() as enter:
+        yield Machine([*enter, f"--wd={tmp_path}"], tmp_path)
+
+
+@pytest.fixture
+def light_pytest(machine, tmp_path):
+    with zipfile.ZipFile(build_wheel(tmp_path)) as wheel:
+        wheel.extractall(tmp_path / "light")
+    machine.variables["PYTHONPATH"] = str(tmp_path / "light")
+    machine.variables["PATH"] = f"{Path(sys.executable).parent}:{machine.variables['PATH']}"
+    return (*PYTEST, "-p", "no:managed-hsm")
+
+
+def check_summary(output):
+    notes = [line for line in output.splitlines() if line.startswith("mhsm: ")]
+    assert len(notes) == 2, output
+    assert "test_elsewhere: chaos: missed: the clients were using partition" in notes[0]
+    assert "test_not_entered: chaos: missed" in notes[1]
+
+
+def test_the_summary_lists_the_misses(machine):
+    output = machine.run(*PYTEST, "test_user.py").stdout
+    assert "4 passed" in output
+    check_summary(output)
+
+
+@pytest.mark.full
+def test_the_option_fails_them_through_pytest_mhsm(machine, light_pytest):
+    output = machine.run(*light_pytest, "--mhsm-fail-on-miss", "test_user.py", code=1).stdout
+    assert "FAILED test_user.py::test_elsewhere" in output
+    assert "ERROR test_user.py::test_not_entered" in output
+    assert "1 failed, 3 passed" in output
+    check_summary(output)
