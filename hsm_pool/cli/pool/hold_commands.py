@@ -19,13 +19,12 @@ from hsm_pool.limits import PARTITIONS, START_SECONDS_MAX
 _PARTITION = click.IntRange(0, PARTITIONS - 1)
 
 
-class _PartitionOrLastUsed(click.ParamType):
-    name = "partition"
-
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        if value == "last-used":
-            return value
-        return _PARTITION.convert(value, param, ctx)
+def _parse_partitions(
+    context: click.Context, parameter: click.Parameter, values: tuple[str, ...]
+) -> tuple[int | str, ...]:
+    return tuple(
+        value if value == "last-used" else _PARTITION.convert(value, parameter, context) for value in values
+    )
 
 
 @click.command()
@@ -33,7 +32,7 @@ class _PartitionOrLastUsed(click.ParamType):
 @click.option(
     "--partition",
     "partitions",
-    type=_PartitionOrLastUsed(),
+    callback=_parse_partitions,
     metavar="N|last-used",
     multiple=True,
     help="Partition to affect; twice for kill-two-partitions. last-used is the one that served the most "

@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 
 from hsm_pool.client.connection import Connection, PartitionConnection
 from hsm_pool.common.audit.audit_record import AuditRecord
+from hsm_pool.common.audit.audited_operations import Effect
 from hsm_pool.common.azure.region import LINK_CLIENT
 from hsm_pool.limits import AUDIT_SCAN_RECORDS_MAX
 from hsm_pool.tools.chaos import log_files
@@ -30,6 +31,7 @@ class Request(NamedTuple):
     client: tuple[str, str]
     """The identity and the User-Agent, because a record does not identify its connection."""
     is_rest: bool
+    is_write: bool
 
 
 def is_request(record: AuditRecord) -> bool:
@@ -55,7 +57,8 @@ def _read_log(partition: PartitionConnection, since: str) -> Iterator[Request]:
         is_earlier = record.time < since
         if is_request(record) and record.principal != ADMINISTRATOR:
             client = record.identity, record.user_agent
-            yield Request(record.time, record.partition, client, is_rest=bool(record.uri))
+            is_write = record.traits.effect is not Effect.NONE
+            yield Request(record.time, record.partition, client, is_rest=bool(record.uri), is_write=is_write)
             earlier += is_earlier
         if earlier == _EARLIER_REQUESTS or (count >= AUDIT_SCAN_RECORDS_MAX and is_earlier):
             return

@@ -84,13 +84,18 @@ def judge(
 def _may_have_used(held: Collection[int], before: Sequence[Request], during: Sequence[Request]) -> bool:
     if before and before[-1].partition in held:
         return True
-    previous = {request.client: request.partition for request in before}
+    previous = {_route(request): request.partition for request in before}
     used = defaultdict(set)
     for request in during:
+        last = previous.get(_route(request))
+        # A REST client stays with its connection, but a gRPC client may have tried another partition first.
+        if last in held or (not request.is_rest and last != request.partition):
+            return True
         used[request.client].add(request.partition)
-        # A REST client stays with its connection, but a gRPC client can choose a partition for each request.
-        last = previous.get(request.client, request.partition)
-        if last in held or not request.is_rest:
-            used[request.client].add(last)
     # A client that uses several partitions has probably tried the held one too.
     return any(len(each) > 1 or not each.isdisjoint(held) for each in used.values())
+
+
+def _route(request: Request) -> tuple[tuple[str, str], bool]:
+    """The Python client chooses the partitions of its writes and of its other requests independently."""
+    return request.client, request.is_write and not request.is_rest

@@ -35,8 +35,8 @@ def hold(name, first=0):
     return Hold(name, name, scope.action, nodes, scope.parts)
 
 
-def requests(time, partitions, client="a", *, is_rest=True):
-    return [Request(time, partition, (client, ""), is_rest) for partition in partitions]
+def requests(time, partitions, client="a", *, is_rest=True, is_write=False):
+    return [Request(time, partition, (client, ""), is_rest, is_write) for partition in partitions]
 
 
 def kind(held, *lists, **options):
@@ -61,9 +61,13 @@ def test_a_client_that_fails_over_or_balances_does_not_miss(is_rest):
             assert kind(hold("pause-partition", held), *history) is None
 
 
-def test_only_a_grpc_client_may_have_tried_the_partition_between_two_requests():
-    for is_rest, expected in ((False, None), (True, Kind.OTHER_PARTITION)):
-        history = requests("1", [0], is_rest=is_rest), requests("6", [2], is_rest=is_rest)
+@pytest.mark.parametrize(("is_rest", "expected"), [(False, None), (True, Kind.OTHER_PARTITION)])
+def test_only_a_grpc_client_may_have_tried_the_partition_first(is_rest, expected):
+    for before, is_write in (([], False), ([0], False), ([2], True)):
+        history = (
+            requests("1", before, is_rest=is_rest),
+            requests("6", [2], is_rest=is_rest, is_write=is_write),
+        )
         assert kind(hold("kill-partition", 1), *history) == expected
 
 
