@@ -24,7 +24,7 @@ COMMANDS = {
     "java": ["java", "-XX:TieredStopAtLevel=1", "-jar", "java/target/client.jar"],
 }
 ENVIRONMENT = {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
-CALLS_PER_STEP = 100
+CALLS_PER_STEP = 200
 """More than one key with its signatures for each worker of an example."""
 
 

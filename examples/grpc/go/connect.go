@@ -12,6 +12,7 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
+	_ "google.golang.org/grpc/balancer/leastrequest" // avoids a paused partition
 	"google.golang.org/grpc/credentials"
 	_ "google.golang.org/grpc/health" // enables the health checks of the service config
 	"google.golang.org/grpc/keepalive"
@@ -28,7 +29,7 @@ type channelSettings struct {
 		PermitWithoutCalls bool          `json:"permit_without_calls"`
 	}
 	ReconnectBackoffMaxMs time.Duration   `json:"reconnect_backoff_max_ms"`
-	ServiceConfig         json.RawMessage `json:"service_config"`
+	ServiceConfig         json.RawMessage `json:"grpc_go_service_config"`
 	ChannelOptions        struct {
 		RetryBufferBytes int `json:"grpc.per_rpc_retry_buffer_size"`
 	} `json:"channel_options"`

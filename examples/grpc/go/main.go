@@ -1,7 +1,7 @@
 // Use a pool with grpc-go; see docs/guides/protocols/grpc.md. There is no retry code: the channel retries.
 //
 //	client DATA_DIR sign KEY FILE   create KEY, sign FILE, write KEY.der and KEY.sig
-//	client DATA_DIR load            create keys and sign until standard input closes
+//	client DATA_DIR load [KEY]      create keys and sign, or only sign with KEY, until standard input closes
 package main
 
 import (
@@ -30,7 +30,7 @@ import (
 
 const (
 	timeout          = 60 * time.Second
-	workers          = 4
+	workers          = 8
 	signaturesPerKey = 20
 )
 
@@ -105,7 +105,7 @@ func signFile(channel *grpc.ClientConn, keyID, file string) error {
 }
 
 // load prints the counts for each line of standard input, and once more when it closes.
-func load(channel *grpc.ClientConn) error {
+func load(channel *grpc.ClientConn, keyID string) error {
 	counts := map[string]int{"keys": 0, "signatures": 0}
 	var lock sync.Mutex
 	count := func(outcome string, err error) {
@@ -122,6 +122,11 @@ func load(channel *grpc.ClientConn) error {
 	for range workers {
 		running.Go(func() {
 			for !stop.Load() {
+				if keyID != "" {
+					_, err := sign(channel, "keys/"+keyID, []byte("load"))
+					count("signatures", err)
+					continue
+				}
 				key, err := createKey(channel, "load-go-"+uuid.NewString())
 				count("keys", err)
 				for n := 0; n < signaturesPerKey && err == nil; n++ {
@@ -157,8 +162,9 @@ func writeNew(name string, content []byte) error {
 
 func run(args []string) error {
 	signing := len(args) == 4 && args[1] == "sign"
-	if !signing && !(len(args) == 2 && args[1] == "load") {
-		return errors.New("usage: client DATA_DIR (sign KEY FILE | load)")
+	loading := (len(args) == 2 || len(args) == 3) && args[1] == "load"
+	if !signing && !loading {
+		return errors.New("usage: client DATA_DIR (sign KEY FILE | load [KEY])")
 	}
 	channel, err := connect(args[0])
 	if err != nil {
@@ -168,7 +174,10 @@ func run(args []string) error {
 	if signing {
 		return signFile(channel, args[2], args[3])
 	}
-	return load(channel)
+	if len(args) == 3 {
+		return load(channel, args[2])
+	}
+	return load(channel, "")
 }
 
 func main() {

@@ -1,7 +1,7 @@
 // Use a pool with @grpc/grpc-js; see docs/guides/protocols/grpc.md. There is no retry code: the channel retries.
 //
 //   client.js DATA_DIR sign KEY FILE   create KEY, sign FILE, write KEY.der and KEY.sig
-//   client.js DATA_DIR load            create keys and sign until standard input closes
+//   client.js DATA_DIR load [KEY]      create keys and sign, or only sign with KEY, until standard input closes
 "use strict";
 
 const { createHash, randomUUID } = require("node:crypto");
@@ -13,7 +13,7 @@ const grpc = require("@grpc/grpc-js");
 const protoLoader = require("@grpc/proto-loader");
 
 const TIMEOUT_MS = 60_000;
-const WORKERS = 4;
+const WORKERS = 8;
 const SIGNATURES_PER_KEY = 20;
 
 const definitions = protoLoader.loadSync(
@@ -30,12 +30,12 @@ function withToken(read, target, token) {
     grpc.credentials.createSsl(read("mhsm-ca.crt")),
     grpc.credentials.createFromMetadataGenerator((_, callback) => callback(null, headers)),
   );
-  return { target, credentials, options: JSON.parse(read("mhsm-grpc.json")).grpc_js_options };
+  return { target, credentials, options: JSON.parse(read("mhsm-grpc.json")).grpc_js_hedging_options };
 }
 
 // Returns the channel arguments for all partitions, from the data directory.
 function withCertificate(read) {
-  const { target, grpc_js_options: options } = JSON.parse(read("connection.json")).grpc;
+  const { target, grpc_js_hedging_options: options } = JSON.parse(read("connection.json")).grpc;
   const credentials = grpc.credentials.createSsl(
     read("pki/client-ca.crt"),
     read("clients/application.key"),
@@ -102,7 +102,7 @@ async function signFile(pool, keyId, file) {
 }
 
 // Prints the counts for each line of standard input, and once more when it closes.
-async function load(pool) {
+async function load(pool, keyId) {
   const counts = { keys: 0, signatures: 0 };
   const count = (outcome) => (counts[outcome] = (counts[outcome] ?? 0) + 1);
   let stop = false;
@@ -110,6 +110,11 @@ async function load(pool) {
   async function work() {
     while (!stop) {
       try {
+        if (keyId) {
+          await sign(pool, `keys/${keyId}`, "load");
+          count("signatures");
+          continue;
+        }
         const key = await createKey(pool, `load-node-${randomUUID()}`);
         count("keys");
         for (let i = 0; i < SIGNATURES_PER_KEY; i++) {
@@ -131,8 +136,8 @@ async function load(pool) {
 
 async function main(directory, mode, ...rest) {
   if (mode === "sign" && rest.length === 2) return signFile(connect(directory), ...rest);
-  if (mode === "load" && rest.length === 0) return load(connect(directory));
-  throw new Error("usage: client.js DATA_DIR (sign KEY FILE | load)");
+  if (mode === "load" && rest.length <= 1) return load(connect(directory), ...rest);
+  throw new Error("usage: client.js DATA_DIR (sign KEY FILE | load [KEY])");
 }
 
 main(...process.argv.slice(2)).catch((error) => {

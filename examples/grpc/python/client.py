@@ -1,7 +1,7 @@
 """Use a pool with plain grpcio; see grpc.md. There is no retry code: the channel retries.
 
 client.py DATA_DIR sign KEY FILE   create KEY, sign FILE, write KEY.der and KEY.sig
-client.py DATA_DIR load            create keys and sign until standard input closes
+client.py DATA_DIR load [KEY]      create keys and sign, or only sign with KEY, until standard input closes
 """
 
 import hashlib
@@ -22,7 +22,7 @@ from mhsm.crypto.v1 import crypto_pb2, crypto_pb2_grpc
 from mhsm.keys.v1 import keys_pb2, keys_pb2_grpc
 
 TIMEOUT_SECONDS = 60
-WORKERS = 4
+WORKERS = 8
 SIGNATURES_PER_KEY = 20
 
 
@@ -96,7 +96,7 @@ def sign_file(channel: grpc.Channel, key_id: str, file: str) -> None:
         print("expected error:", describe(error))
 
 
-def load(channel: grpc.Channel) -> None:
+def load(channel: grpc.Channel, key_id: str = "") -> None:
     """Print the counts for each line of standard input, and once more when it closes."""
     counts, lock, stop = Counter(keys=0, signatures=0), threading.Lock(), threading.Event()
 
@@ -107,6 +107,10 @@ def load(channel: grpc.Channel) -> None:
     def work() -> None:
         while not stop.is_set():
             try:
+                if key_id:
+                    sign(channel, f"keys/{key_id}", b"load")
+                    count("signatures")
+                    continue
                 key = create_key(channel, f"load-python-{uuid.uuid4()}")
                 count("keys")
                 for _ in range(SIGNATURES_PER_KEY):
@@ -133,10 +137,10 @@ if __name__ == "__main__":
         match sys.argv[1:]:
             case [directory, "sign", key_id, file]:
                 sign_file(connect(Path(directory)), key_id, file)
-            case [directory, "load"]:
-                load(connect(Path(directory)))
+            case [directory, "load", *key] if len(key) <= 1:
+                load(connect(Path(directory)), *key)
             case _:
-                sys.exit("usage: client.py DATA_DIR (sign KEY FILE | load)")
+                sys.exit("usage: client.py DATA_DIR (sign KEY FILE | load [KEY])")
     except grpc.RpcError as error:
         sys.exit(describe(error))
     except OSError as error:

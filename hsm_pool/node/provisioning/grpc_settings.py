@@ -72,6 +72,36 @@ _GRPC_JS_SERVICE_CONFIG: Final = {
     ],
 }
 
+_GRPC_GO_SERVICE_CONFIG: Final = _SERVICE_CONFIG | {
+    # With round_robin, every worker of a client soon waits for a paused partition. 10 is the largest count.
+    "loadBalancingConfig": [{"least_request_experimental": {"choiceCount": 10}}, {"round_robin": {}}],
+}
+
+_HEDGED_METHODS: Final = {
+    "mhsm.crypto.v1.CryptoService": (
+        *("Sign", "Verify", "Encrypt", "EncryptWithIv", "Decrypt", "DecryptWithIv", "WrapKey", "UnwrapKey"),
+        *("SecureWrapKey", "SecureUnwrapKey", "GetRandomBytes"),
+    ),
+    "mhsm.keys.v1.KeyService": ("GetKey",),
+    "mhsm.secrets.v1.SecretService": ("GetSecret",),
+}
+"""Calls that are normally fast. A write waits for a paused partition's lease wherever it is sent."""
+_HEDGING: Final = {
+    "name": [
+        {"service": service, "method": name} for service, names in _HEDGED_METHODS.items() for name in names
+    ],
+    "hedgingPolicy": {
+        # Like a retry of grpc-js, each attempt reaches the unusable partition with a probability of 1/3.
+        "maxAttempts": _GRPC_JS_ATTEMPTS,
+        "hedgingDelay": "0.5s",
+        "nonFatalStatusCodes": _RETRYABLE,
+    },
+}
+
+
+def _with_hedging(config: Mapping[str, Any], **fields: Any) -> dict[str, Any]:
+    return {**config, "methodConfig": [_HEDGING | fields, *config["methodConfig"]]}
+
 
 def grpc_settings(partitions: Sequence[Mapping[str, Any]], name: str = "") -> dict[str, Any]:
     """Return the ``grpc`` section of connection.json, which configures gRPC clients for failover.
@@ -91,6 +121,11 @@ def grpc_settings(partitions: Sequence[Mapping[str, Any]], name: str = "") -> di
     }
     if all(endpoint.startswith("127.") for endpoint in endpoints):
         options["grpc.enable_http_proxy"] = 0
+    grpc_js_options = {
+        **options,
+        "grpc.service_config": json.dumps(_GRPC_JS_SERVICE_CONFIG),
+        "grpc-node.retry_max_attempts_limit": _GRPC_JS_ATTEMPTS,
+    }
     return {
         "target": _target(endpoints, name),
         "token_target": _target(token_endpoints, name) if all(token_endpoints) else None,
@@ -103,10 +138,13 @@ def grpc_settings(partitions: Sequence[Mapping[str, Any]], name: str = "") -> di
         "reconnect_backoff_max_ms": _RECONNECT_BACKOFF_MAX_MS,
         "service_config": _SERVICE_CONFIG,
         "channel_options": options,
-        "grpc_js_options": {
-            **options,
-            "grpc.service_config": json.dumps(_GRPC_JS_SERVICE_CONFIG),
-            "grpc-node.retry_max_attempts_limit": _GRPC_JS_ATTEMPTS,
+        "grpc_js_options": grpc_js_options,
+        "grpc_go_service_config": _GRPC_GO_SERVICE_CONFIG,
+        # Hedging has no backoff, so a call would use up its attempts at once while no partition is healthy.
+        "grpc_java_service_config": _with_hedging(_SERVICE_CONFIG, waitForReady=True),
+        "grpc_js_hedging_options": {
+            **grpc_js_options,
+            "grpc.service_config": json.dumps(_with_hedging(_GRPC_JS_SERVICE_CONFIG)),
         },
     }
 
@@ -118,10 +156,15 @@ def single_port_settings(port: int) -> dict[str, Any]:
     would fail its calls instead of retrying them.
     """
     endpoint = f"127.0.0.1:{port}"
-    return grpc_settings([{"endpoint": endpoint}]) | {
+    settings = grpc_settings([{"endpoint": endpoint}])
+    retries = {"methodConfig": _SERVICE_CONFIG["methodConfig"]}
+    return settings | {
         "target": None,
         "token_target": endpoint,
-        "service_config": {"methodConfig": _SERVICE_CONFIG["methodConfig"]},
+        "service_config": retries,
+        "grpc_go_service_config": retries,
+        "grpc_java_service_config": retries,
+        "grpc_js_hedging_options": settings["grpc_js_options"],
     }
 
 

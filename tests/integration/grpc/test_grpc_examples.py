@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import shlex
 import shutil
+import subprocess
 from contextlib import closing
 from pathlib import Path
 
 import pytest
 
+from hsm_pool.client.waiting import attempts
 from hsm_pool.node.provisioning.ports import free_ports
 from tests.support.fabric_access import Fabric, mhsm_fabric
 from tests.support.gateway_client import GatewayClient
 from tests.support.grpc_examples import COMMANDS, build, drain_and_kill, shell, sign_and_verify, traffic
-from tests.support.running_pool import mhsm
+from tests.support.running_pool import mhsm, until
 
 pytestmark = [pytest.mark.needs("grpc"), pytest.mark.pool, pytest.mark.slow, pytest.mark.full]
 
@@ -74,6 +77,29 @@ def test_a_request_above_the_default_retry_buffer_is_retried(examples, patchable
     mhsm("key", "create", f"large-{language}", "--type=oct", "--size=256", "--data-dir", data)
     mhsm("fault", "add", "--status=503", "--count=1", "--operation=Encrypt", "--data-dir", data)
     shell(LARGE_REQUESTS[language], examples, data=data)
+
+
+@pytest.mark.parametrize("language", ["node", "go", "java"])
+@pytest.mark.parametrize("paused", range(3))
+def test_a_paused_partition_does_not_stop_the_signatures(examples, patchable, language, paused):
+    """With ``service_config``, all workers would wait for the keepalive, which takes 2 to 12 s."""
+    key = f"paused-{language}-{paused}"
+    patchable.await_states(["SERVING"] * 3)
+    with patchable.client() as client:
+        client.create_key(key, key_type="EC", curve="P-256")
+    command = [*COMMANDS[language], patchable.directory, "load", key]
+    with subprocess.Popen(command, cwd=examples, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as example:
+
+        def counts():
+            example.stdin.write(b"\n")
+            example.stdin.flush()
+            return json.loads(example.stdout.readline())
+
+        until(lambda: counts()["signatures"] > 1000, 120, "connections to all partitions")
+        with patchable.paused(paused, "partition"):
+            samples = [counts()["signatures"] for _ in attempts(4.5, 1.5)]
+        assert all(earlier < later for earlier, later in itertools.pairwise(samples)), samples
+        assert json.loads(example.communicate(timeout=120)[0]).keys() == {"keys", "signatures"}
 
 
 def test_no_call_is_lost_and_no_key_is_created_twice_during_a_drain_and_a_kill(examples, patchable):

@@ -60,11 +60,13 @@ final class Channels {
     private static ManagedChannel build(String target, ChannelCredentials credentials, JsonObject settings) {
         var keepalive = settings.getAsJsonObject("keepalive");
         var options = settings.getAsJsonObject("channel_options");
-        var serviceConfig = new Gson().fromJson(settings.get("service_config"), new TypeToken<Map<String, ?>>() {});
+        var serviceConfig =
+                new Gson().fromJson(settings.get("grpc_java_service_config"), new TypeToken<Map<String, ?>>() {});
         return Grpc.newChannelBuilder(target, credentials)
                 .overrideAuthority(settings.get("authority").getAsString()) // also the TLS server name
                 .proxyDetector(address -> null) // the pool's HTTPS proxy serves only Azure's host names
                 .defaultServiceConfig(serviceConfig)
+                .maxHedgedAttempts(20) // by default, the service config's 20 attempts are lowered to 5
                 .perRpcBufferLimit(options.get("grpc.per_rpc_retry_buffer_size").getAsLong())
                 .keepAliveTime(keepalive.get("time_ms").getAsLong(), MILLISECONDS)
                 .keepAliveTimeout(keepalive.get("timeout_ms").getAsLong(), MILLISECONDS)

@@ -35,12 +35,12 @@ import mhsm.keys.v1.KeyType;
  *
  * <pre>
  * client.jar DATA_DIR sign KEY FILE   create KEY, sign FILE, write KEY.der and KEY.sig
- * client.jar DATA_DIR load            create keys and sign until standard input closes
+ * client.jar DATA_DIR load [KEY]      create keys and sign, or only sign with KEY, until standard input closes
  * </pre>
  */
 public final class Client {
     private static final Duration TIMEOUT = Duration.ofSeconds(60);
-    private static final int WORKERS = 4;
+    private static final int WORKERS = 8;
     private static final int SIGNATURES_PER_KEY = 20;
 
     /** Creates a P-256 key; fails if it exists. The request ID makes a retry safe. */
@@ -108,12 +108,17 @@ public final class Client {
     }
 
     /** Prints the counts for each line of standard input, and once more when it closes. */
-    static void load(Channel channel) throws InterruptedException {
+    static void load(Channel channel, String keyId) throws InterruptedException {
         var counts = new ConcurrentHashMap<>(Map.of("keys", 0, "signatures", 0));
         var stop = new AtomicBoolean();
         Runnable work = () -> {
             while (!stop.get()) {
                 try {
+                    if (!keyId.isEmpty()) {
+                        sign(channel, "keys/" + keyId, new byte[32]);
+                        counts.merge("signatures", 1, Integer::sum);
+                        continue;
+                    }
                     Key key = createKey(channel, "load-java-" + UUID.randomUUID());
                     counts.merge("keys", 1, Integer::sum);
                     for (int i = 0; i < SIGNATURES_PER_KEY; i++) {
@@ -142,10 +147,10 @@ public final class Client {
         try {
             if (args.length == 4 && args[1].equals("sign")) {
                 signFile(Channels.connect(Path.of(args[0])), args[2], Path.of(args[3]));
-            } else if (args.length == 2 && args[1].equals("load")) {
-                load(Channels.connect(Path.of(args[0])));
+            } else if ((args.length == 2 || args.length == 3) && args[1].equals("load")) {
+                load(Channels.connect(Path.of(args[0])), args.length == 3 ? args[2] : "");
             } else {
-                fail("usage: client.jar DATA_DIR (sign KEY FILE | load)");
+                fail("usage: client.jar DATA_DIR (sign KEY FILE | load [KEY])");
             }
         } catch (StatusRuntimeException error) {
             fail(describe(error));
