@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import json
 import os
 import signal
 import subprocess
@@ -17,9 +18,8 @@ from hsm_pool.testing.calls import Calls
 from hsm_pool.testing.managed_hsm import Chaos
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
 from hsm_pool.tools.harness.local_pool import serves
-from tests.chaos.test_holds import run
 from tests.selection import default_cases
-from tests.support.running_pool import until
+from tests.support.running_pool import mhsm, until
 
 pytestmark = [
     pytest.mark.pool,
@@ -54,8 +54,15 @@ def chaos(testing_pool, notes):
     chaos.heal()
 
 
-def sign_at(pool, partition, name="application"):
-    with pool.client(name, partition=partition) as client:
+def run(directory, line, code=0):
+    """Return the command's JSON, which is on standard error after a failure."""
+    done = mhsm(*line.split(), "--json", "--data-dir", str(directory), check=False)
+    assert done.returncode == code, done.stdout + done.stderr
+    return json.loads(done.stdout or done.stderr.splitlines()[-1])
+
+
+def sign_at(pool, partition):
+    with pool.client(partition=partition) as client:
         client.sign("signer", "ES256", bytes(32))
 
 
@@ -71,16 +78,18 @@ def test_the_commands_aim_at_the_client_and_report_a_miss(testing_pool, chaos):
 def test_the_release_can_fail_after_a_miss(testing_pool, chaos):
     directory = testing_pool.directory
     release = "fault release --fail-on-miss"
-    assert run(directory, release, 1)["reason"] == "FAULT_MISSED"
-    for held, code in ((1, 1), (0, 0)):
-        sign_at(testing_pool, 0)
-        run(directory, f"fault hold kill-partition --partition {held}")
-        sign_at(testing_pool, 2 * (held == 0))
-        assert run(directory, release, code).get("reason") == [None, "FAULT_MISSED"][code]
-        assert testing_pool.all_serve()
+    assert run(directory, release, 1)["error"]["reason"] == "FAULT_MISSED"
+    sign_at(testing_pool, 0)
+    run(directory, "fault hold kill-partition --partition 1")
+    sign_at(testing_pool, 0)
+    assert run(directory, release, 1)["error"]["reason"] == "FAULT_MISSED"
+    assert testing_pool.all_serve()
+    run(directory, "fault hold kill-partition --partition 0")
+    sign_at(testing_pool, 2)
+    assert "miss" not in run(directory, release)["released"][0]
     run(directory, "fault hold pause-agent")
     testing_pool.send_signal(0, "node_agent", signal.SIGCONT)
-    assert run(directory, release, 1)["reason"] == "FAULT_ENDED_EARLY"
+    assert run(directory, release, 1)["error"]["reason"] == "FAULT_ENDED_EARLY"
     for invalid in ("kill-partition --wait-for-lease-end", "kill-issuer --partition last-used"):
         run(directory, f"fault hold {invalid}", 2)
     run(directory, "fault hold isolate-partition --wait-for-lease-end")

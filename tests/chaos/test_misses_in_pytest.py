@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.chaos.test_holds_in_pytest import PYTEST
 from tests.support.azure_programs import documented_program
 from tests.support.light_plugin import build_wheel
 from tests.support.unprivileged_machine import Machine, unprivileged_machine
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.timeout(900)]
 
+PYTEST = (sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-p", "no:hypothesispytest")
 OTHER_TESTS = """
 import pytest
 

@@ -167,8 +167,9 @@ class _Remote:
 def _detach(pipe: IO[bytes]) -> None:
     """A forked worker would keep the server running, and its faults held, after the test is killed."""
     if not pipe.closed:
-        with Path(os.devnull).open("wb") as nothing:
-            os.dup2(nothing.fileno(), pipe.fileno(), inheritable=False)
+        nothing = os.open(os.devnull, os.O_WRONLY)
+        os.dup2(nothing, pipe.fileno(), inheritable=False)
+        os.close(nothing)
 
 
 def _reference(value: object) -> Any:

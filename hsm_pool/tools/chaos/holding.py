@@ -64,9 +64,10 @@ def _released_after_kill(pool: PoolUnderTest, holder: str) -> Iterator[None]:
 def _detach_from_watchers() -> None:
     """A forked worker would keep the pipes open after this process is killed."""
     while _watcher_pipes:
-        with Path(os.devnull).open("wb") as nothing:
-            # The pipe's file object still owns the descriptor, so it must stay valid.
-            os.dup2(nothing.fileno(), _watcher_pipes.pop(), inheritable=False)
+        nothing = os.open(os.devnull, os.O_WRONLY)
+        # The pipe's file object still owns the descriptor, so it must stay valid.
+        os.dup2(nothing, _watcher_pipes.pop(), inheritable=False)
+        os.close(nothing)
 
 
 os.register_at_fork(after_in_child=_detach_from_watchers)
