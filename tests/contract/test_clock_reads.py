@@ -11,6 +11,7 @@ IN_THE_TEST_PROCESS = [
     *("cloud/client", "cloud/deploy/deploying", "cloud/region_controls"),
     *("tools/chaos/background", "tools/chaos/injector", "tools/chaos/lost_writes", "tools/chaos/under_test"),
     *("tools/chaos/arrivals", "tools/chaos/faults/*", "tools/chaos/recovery", "status/**/*"),
+    *("tools/chaos/client_requests", "tools/chaos/misses", "tools/chaos/partial_recovery"),
 ]
 PROCESS_CLOCK = re.compile(r"\b(time\.(time|monotonic|perf_counter)|(datetime|timestamps)\.now)")
 

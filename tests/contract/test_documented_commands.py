@@ -25,6 +25,7 @@ OF_OTHERS = {
     "--mhsm-access-report",
     "--mhsm-allow-host",
     "--mhsm-azure-policy",
+    "--mhsm-fail-on-miss",
     "--mhsm-proxy",
     "--mhsm-reuse",
     "--mhsm-strict",
