@@ -20,7 +20,7 @@ _PARTITION = click.IntRange(0, PARTITIONS - 1)
 
 
 def _parse_partitions(
-    context: click.Context, parameter: click.Parameter, values: tuple[str, ...]
+    context: click.Context, parameter: click.Parameter, values: tuple[Any, ...]
 ) -> tuple[int | str, ...]:
     return tuple(
         value if value == "last-used" else _PARTITION.convert(value, parameter, context) for value in values
