@@ -128,6 +128,7 @@ nav:
       - concepts/hardening.md
       - concepts/threat-model.md
       - concepts/growth.md
+      - concepts/decisions.md
   - Reference:
       - reference/commands.md
       - reference/cli.md

@@ -620,8 +620,8 @@ MUTANTS: tuple[Mutant, ...] = (
         "an invalid signature is reported as valid",
         "G8",
         "hsm_pool/partition/services/keys/crypto.py",
-        "            except operations.InvalidSignature:\n                return False\n",
-        "            except operations.InvalidSignature:\n                return True\n",
+        "    except operations.InvalidSignature:\n        return False\n",
+        "    except operations.InvalidSignature:\n        return True\n",
         ("tests/vectors/test_over_grpc.py::test_vectors[ECDSA]",),
     ),
     Mutant(

@@ -125,7 +125,7 @@ class DiskRecovery:
         generation = self.header.generation
         backup_keys = source_keys.backup_private_keys()
         earlier = {number: key for number, key in backup_keys.items() if number < generation}
-        # The chain has now authenticated the disk's files. Their officers stay in force, whoever submitted.
+        # The chain has now authenticated the disk's files. Their officers stay in force in every case.
         own_file = self.header.security_domain_file
         own_azure_file = self.header.azure_security_domain_file
         if not own_azure_file and file == own_file:  # the quorum has opened the same domain in that format

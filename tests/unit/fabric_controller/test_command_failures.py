@@ -24,6 +24,7 @@ DRAINED = replace(SERVING, state=State.DRAINED)
 LOCKED = replace(SERVING, state=State.LOCKED)
 HOUSEKEEPER = replace(SERVING, housekeeper=True)
 PATCHED = replace(SERVING, firmware_version=2)
+INVALID_POLICY = replace(SERVING, has_invalid_policy=True)
 DOWN = Failure("UNAVAILABLE")
 HEALTHY = (SERVING, SERVING, SERVING)
 
@@ -88,6 +89,12 @@ PRECONDITIONS = {
     "replace in a stopped pool": (REPLACE, (DOWN, DOWN, DOWN), 5, (DOWN, SERVING, SERVING)),
     "restart while down": ("restart 0 --no-wait", (DOWN, SERVING, SERVING), 5, HEALTHY),
     "restart with one peer": ("restart 0 --dry-run", (SERVING, DOWN, SERVING), 1, HEALTHY),
+    "restart with an invalid policy": (
+        "restart --all --no-wait",
+        (SERVING, INVALID_POLICY, SERVING),
+        1,
+        HEALTHY,
+    ),
     "drain with one peer": ("drain 0", (SERVING, DRAINED, SERVING), 1, HEALTHY),
     "resume while locked": ("resume 0", (LOCKED, SERVING, SERVING), 1, (DRAINED, SERVING, SERVING)),
     "failover without a holder": ("failover", HEALTHY, 1, (HOUSEKEEPER, SERVING, SERVING)),

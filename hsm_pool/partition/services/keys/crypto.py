@@ -110,11 +110,7 @@ class Crypto:
         """Verify (digest, signature) pairs. An invalid signature gives False instead of an error."""
 
         def verify(key: LoadedKey, algorithm: Algorithm, item: tuple[bytes, bytes]) -> bool:
-            try:
-                operations.verify(key, algorithm, *item)
-            except operations.InvalidSignature:
-                return False
-            return True
+            return _is_valid(operations.verify, key, algorithm, *item)
 
         return self._run(call, use, KeyOperation.VERIFY, items, verify)
 
@@ -127,11 +123,7 @@ class Crypto:
         self, call: Call, use: Use, message: bytes, context: bytes, signature: bytes
     ) -> BatchResult[bool]:
         def verify(key: LoadedKey, algorithm: Algorithm, item: bytes) -> bool:
-            try:
-                operations.verify_message(key, algorithm, item, context, signature)
-            except operations.InvalidSignature:
-                return False
-            return True
+            return _is_valid(operations.verify_message, key, algorithm, item, context, signature)
 
         return self._run(call, use, KeyOperation.VERIFY, [message], verify)
 
@@ -250,6 +242,14 @@ class Crypto:
 
         conflict_message = "the key or the caller's roles kept changing while it was used"
         return replica.respond(decide, compute, call.deadline, conflict_message, cache_key)
+
+
+def _is_valid(verify: Callable[..., None], key: LoadedKey, algorithm: Algorithm, *data: bytes) -> bool:
+    try:
+        verify(key, algorithm, *data)
+    except operations.InvalidSignature:
+        return False
+    return True
 
 
 def _is_short(call: Call, payload: KeyPayload) -> bool:
