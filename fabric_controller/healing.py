@@ -87,7 +87,7 @@ def obstacle(snapshot: PoolSnapshot, view: PartitionView, work: Work) -> Verdict
             return Verdict(Healing.DRAINED, f"an operator has drained partition {each.index}")
     for other in snapshot.partitions:
         if other is not view and not is_healthy(snapshot, other):
-            return Verdict(Healing.SEVERAL_NODES, f"node {other.index} is not healthy either")
+            return Verdict(Healing.SEVERAL_NODES, f"nodes {view.index} and {other.index} are both unhealthy")
     return _obstacle_on_node(snapshot, view)
 
 
@@ -103,7 +103,7 @@ def _obstacle_on_node(snapshot: PoolSnapshot, view: PartitionView) -> Verdict | 
     if len(reports) < len(snapshot.partitions) - 1:
         return Verdict(Healing.NO_REPORT, f"the agent of node {node} has not reported a cause")
     if not CURABLE.issuperset(reports):
-        return Verdict(Healing.NOT_CURABLE, f"nothing shows that a replacement would cure node {node}")
+        return Verdict(Healing.NOT_CURABLE, f"nothing shows that a replacement would repair node {node}")
     return None
 
 

@@ -333,9 +333,10 @@ def suggestions(snapshot: PoolSnapshot, work: Work) -> list[str]:
         lines += [f"{mixture}: patch to the newest, or to a higher one", f"mhsm-fabric patch {newest}"]
         if canary_rollback(snapshot):
             lines += ["or return the patched partition to the firmware of the others", "mhsm-fabric rollback"]
-    conditions = {snapshot.condition(view.index) for view in snapshot.partitions if view.serving}
-    if conditions - {Condition.HEALTHY, None} and "mhsm status" not in lines:
-        lines += ["a partition serves, but its node has a problem", "mhsm status"]
+    for view in snapshot.partitions:
+        has_problem = snapshot.condition(view.index) not in {Condition.HEALTHY, None}
+        if view.serving and has_problem and "mhsm status" not in lines:
+            lines += [f"partition {view.index} serves, but its node has a problem", "mhsm status"]
     if not lines and snapshot.serving_count < len(snapshot.partitions):
         return ["mhsm-fabric status --watch"]
     return lines

@@ -37,7 +37,8 @@ HEALING_STATES: Final = {
     "FAULT_HELD": f"{_NO_REPAIR} a fault is held",
     "DRAINED": f"{_NO_REPAIR} an operator has drained a partition",
     "SEVERAL_NODES": f"{_NO_REPAIR} more than one node is unhealthy",
-    "NO_REPORT": f"{_NO_REPAIR} the node's agent has not reported a cause; a hang is reported after a minute",
+    "NO_REPORT": f"{_NO_REPAIR} the node's agent has not reported a cause: its machine may be off, "
+    "or a hang may be less than a minute old",
     "NOT_CURABLE": f"{_NO_REPAIR} nothing shows yet that a replacement would help",
     "NEEDS_OPERATOR": f"{_NO_REPAIR} of signs of tampering, a rollback or faulty firmware, or a full disk",
 }

@@ -406,7 +406,9 @@ def _locate_logs(directory: Path) -> tuple[str, dict[int, Path], Path, list[str]
         if document.get("format") == MACHINE_FORMAT:
             fail(
                 f"{directory} belongs to a pool on three machines, and does not contain all three logs",
-                "verify the running pool instead\nmhsm audit verify --data-dir DIRECTORY",
+                "verify the running pool instead\nmhsm audit verify --data-dir DIRECTORY\n"
+                "if the pool is lost, export this machine's log, and verify the export\n"
+                f"mhsm audit export --data-dir {quote(directory)} --output EXPORT",
             )
         logs = {index: _audit_directory(directory, index) for index in _PARTITIONS}
         return pool_id, logs, root_file(directory), [], []

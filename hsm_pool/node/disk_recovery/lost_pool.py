@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 import uuid
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -39,7 +39,8 @@ class LostPool:
     cloud: CloudSettings | None
     """None if it is unknown."""
     rest_formats: str | None
-    auto_heal: bool
+    auto_heal: bool | None
+    """None if the source lacks the controller's directory, which only the first of three machines has."""
 
 
 def find(stores: Sequence[Path], pool_id: str) -> LostPool | None:
@@ -66,7 +67,7 @@ def find(stores: Sequence[Path], pool_id: str) -> LostPool | None:
         name=cloud.name if cloud and cloud.name else name,
         cloud=cloud,
         rest_formats=_rest_formats(node),
-        auto_heal=any(os.path.lexists(each / auto_heal.FILE) for each in directories.values()),
+        auto_heal=_auto_heal(directories.values()),
     )
 
 
@@ -136,3 +137,10 @@ def _rest_formats(node: Path) -> str | None:
         if (node / "pki").is_dir():
             return rest_formats.read(node / "pki" / rest_formats.FILE) or rest_formats.LEGACY
     return None
+
+
+def _auto_heal(directories: Iterable[Path]) -> bool | None:
+    markers = [each / auto_heal.FILE for each in directories]
+    if not any(os.path.lexists(marker.parent) for marker in markers):
+        return None
+    return any(map(os.path.lexists, markers))

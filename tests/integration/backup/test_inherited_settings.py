@@ -295,3 +295,12 @@ def test_a_pool_that_cannot_keep_the_cloud_says_so(lost_cloud, recover, tmp_path
     new, review = recover(lost_cloud, machines=machines)
     assert names_in(review) == {"network rules", lost}
     assert new.pool_id == pool_files.pool_settings(lost_cloud)["pool_id"]
+
+
+def test_a_source_without_the_controllers_directory_says_that_healing_is_off(lose, recover):
+    lost = lose(auto_heal=True)
+    shutil.rmtree(lost / "fabric")  # as on the second and third machine
+    new, review = recover(lost)
+    assert not new.auto_heal
+    assert any("--auto-heal" in exception for exception in review["exceptions"])
+    assert not recover(lost, auto_heal=True)[1]["exceptions"]

@@ -76,8 +76,10 @@ def _omissions(lost: LostPool, new: NewPool) -> Iterator[str]:
     has_same_cloud = cloud_settings.FILE in new.cloud_files and new.pool_id == lost.tenant
     if inherited_cloud.has_identities(lost.directory) and not has_same_cloud:
         yield "the identities, resources and policies of the simulated cloud are not inherited"
+    if lost.auto_heal is None and not new.auto_heal:
+        yield "automatic healing is off, because the source does not show the choice of --auto-heal"
     if lost.pool_file.get("format") == MACHINE_FORMAT:
-        yield "the lost machines' addresses and DNS name are not inherited"
+        yield "the lost machines' addresses are not inherited, nor any DNS name that they shared"
 
 
 def payment_options(lost: LostPool | None, options: PaymentOptions) -> PaymentOptions:

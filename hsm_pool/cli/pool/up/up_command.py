@@ -205,7 +205,7 @@ def _report_outage(
 
     if start.has_lost_disk:
         why = "this machine's node is running, but the disk of its store member is lost or outdated"
-        hint = "once the other two machines run, the status names the commands that repair this one"
+        hint = "once the other two machines run, the status shows how this one is repaired"
         _fail_unless_attached(start, Failure(why, f"{hint}\nmhsm status", UNREACHABLE))
         return
     if start.serves or start.awaited or set(states) <= {PARTITION_STATE_LOCKED, PARTITION_STATE_PROVISIONED}:
