@@ -22,9 +22,13 @@ _PARTITION = click.IntRange(0, PARTITIONS - 1)
 def _parse_partitions(
     context: click.Context, parameter: click.Parameter, values: tuple[Any, ...]
 ) -> tuple[int | str, ...]:
-    return tuple(
-        value if value == "last-used" else _PARTITION.convert(value, parameter, context) for value in values
-    )
+    try:
+        return tuple(
+            value if value == "last-used" else _PARTITION.convert(value, parameter, context)
+            for value in values
+        )
+    except click.BadParameter:
+        raise click.BadParameter("it must be 0, 1, 2 or last-used") from None
 
 
 @click.command()
@@ -127,6 +131,8 @@ def release(
     lines += (f"still holding {each}" for each in remaining)
     if fail_on_miss and not all(lasted.values()):
         raise Failure("; ".join(lines), reason="FAULT_ENDED_EARLY", definite=False)
+    if fail_on_miss and not lasted:
+        lines.append("--fail-on-miss requires a fault to release")
     if fail_on_miss and (not lasted or any(miss.is_shown for miss in missed.values())):
         raise Failure("; ".join(lines), reason="FAULT_MISSED", definite=not lasted)
     released = {each: _document(each) | {"ended_early": not lasted[each]} for each in lasted}

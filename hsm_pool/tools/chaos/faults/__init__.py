@@ -22,5 +22,5 @@ HOLDABLE: Final = {name: fault for name, fault in FAULTS.items() if fault.scope}
 
 def find_holdable(name: str) -> Fault:
     if name not in HOLDABLE:
-        raise ValueError(f"cannot hold {name!r}; the fault must be one of {', '.join(HOLDABLE)}")
+        raise ValueError(f"{name!r} is not a fault that can be held; it must be one of {', '.join(HOLDABLE)}")
     return HOLDABLE[name]

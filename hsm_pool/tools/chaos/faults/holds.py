@@ -103,7 +103,9 @@ def _last_used(connection: Connection, now: str) -> int:
     try:
         requests = client_requests.read(connection, now)
     except OSError as error:
-        raise HoldFailed(f"the last-used partition is unknown, because {error}") from None
+        raise HoldFailed(
+            f"the last-used partition is unknown, because {error}; give its number instead"
+        ) from None
     if not requests:
         raise HoldFailed("no partition has served a client recently; send a request before the hold")
     return requests[-1].partition
