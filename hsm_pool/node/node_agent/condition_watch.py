@@ -23,7 +23,8 @@ from hsm_pool.node.process_control import processes
 from mhsm.node.v1 import node_pb2, node_pb2_grpc
 
 _log = logs.ProblemLogger()
-_HEALTHY_ROUND_SECONDS: Final = 5.0
+_HEALTHY_ROUND_SECONDS: Final = 10.0
+"""Each round costs a read in etcd. An exit or a lost log begins the next round at once."""
 _ROUND_SECONDS: Final = 1.0
 _CALL_SECONDS: Final = 5.0
 _CONNECT_SECONDS: Final = 2.0
