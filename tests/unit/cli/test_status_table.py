@@ -148,7 +148,8 @@ def test_replace_is_suggested_only_when_nothing_else_helps(of_two: dict[str, Any
 
 def replaces_without_loss(found: list[PartitionStatus]) -> bool:
     steps = steps_of(diagnose(Observations(found)))
-    return any(step.command == ("mhsm-fabric", "replace", "2") and not step.discards_data for step in steps)
+    replacement = ("mhsm-fabric", "replace", "2", "--yes")
+    return any(step.command == replacement and not step.discards_data for step in steps)
 
 
 @pytest.mark.parametrize("width", [24, 40, 60, 79, 80, 100, 120, 160])

@@ -122,8 +122,10 @@ def test_a_route_reads_what_is_described_and_nothing_else(route: str) -> None:
     exchange = EXCHANGES[route]
     members = set(described(exchange.request)) if exchange.request else set()
     members |= {f"?{name}" for name in (*exchange.query, "api-version")}
-    query = {"api-version": "7.5"}
-    asked = set().union(*(read(ROUTES[route], query, body) for body in exchange.examples or ({},)))
+    asked = set()
+    for version in ("7.5", "2026-05-01-preview"):  # the second one has the fields of ML-DSA
+        for body in exchange.examples or ({},):
+            asked |= read(ROUTES[route], {"api-version": version}, body)
     any_name = {name for name in asked if f"{name.rpartition('.')[0]}.*" in members}
     assert asked - any_name == {name for name in members if not name.endswith("*")}
 

@@ -32,6 +32,7 @@ OTHER_MESSAGES = {
     "RegionMessage",
     "Handover",
     "DiskCopy",
+    "DiskReview",
     "Receipt",
 }
 TIMING_FIELDS = {

@@ -17,6 +17,7 @@ from hsm_pool.partition.core.model import POOL, Admission, PoolRecord
 from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.firmware.failures import Failure
 from hsm_pool.partition.runtime.command_counter import CommandCounter
+from hsm_pool.partition.runtime.node_conditions import NodeConditions
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.status import PartitionState
 from hsm_pool.partition.services.admin.controller import Commands
@@ -67,6 +68,7 @@ def service_of(replica: Replica, directory: Path, *, healthy: bool = False) -> E
         firmware=SimpleNamespace(confirmed=True, failure=Failure.UNSPECIFIED),
         health=SimpleNamespace(record_controller_poll=lambda: None),
         faults=SimpleNamespace(fault=None),
+        node_conditions=NodeConditions(),
         state_directory=SimpleNamespace(incarnation=replica.renewals.incarnation),
     )
     commands = Commands(cast("Partition", cast("Any", partition)), CommandCounter(directory))
