@@ -47,7 +47,7 @@ def test_the_newest_of_three_images_is_chosen_with_one_command(tmp_path, is_runn
         assert f"mhsm-fabric replace {other}" in rejected.stderr
         machines.up(other)
         assert machines.node(other).store_disk_lost
-        assert f"mhsm-fabric replace {other}" in machines.follow_remedies()
+        assert f"mhsm-fabric replace {other} --yes" in machines.follow_remedies()
         for index in ALL:
             with machines.client(index) as client:
                 assert len(list(client.list_keys())) == len(ALL)

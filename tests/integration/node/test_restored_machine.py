@@ -115,7 +115,7 @@ def test_no_write_is_lost_and_the_printed_remedies_repair_the_pool(after_power_c
         machines.up(last)
         await_rejection(machines, lost)
         commands = machines.follow_remedies()
-        assert set(commands) - {f"mhsm-fabric drain {lost}"} == {f"mhsm-fabric replace {lost}"}
+        assert set(commands) - {f"mhsm-fabric drain {lost}"} == {f"mhsm-fabric replace {lost} --yes"}
         assert all(runs_member(machines, index) for index in ALL)
 
 
@@ -201,6 +201,6 @@ def test_a_lost_machine_gets_its_peers_firmware_from_an_expired_repository(tmp_p
         machines.power_off(1)
         copy(tmp_path / "identity", machines.directory(1))
         machines.up(1)
-        assert machines.follow_remedies() == ["mhsm-fabric replace 1"]
+        assert machines.follow_remedies() == ["mhsm-fabric replace 1 --yes"]
         partitions = json.loads(machines.fabric("mhsm-fabric status --json").stdout)["partitions"]
         assert [each["firmware_version"] for each in partitions] == [1, 1, 1]
