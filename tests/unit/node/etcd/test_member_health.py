@@ -5,6 +5,7 @@ from contextlib import closing
 from hsm_pool.common.health.member_health import MemberHealth
 from hsm_pool.data_directory import node_settings
 from hsm_pool.partition.runtime.health_checks import HealthChecks
+from hsm_pool.partition.runtime.node_conditions import NodeConditions
 from hsm_pool.partition.store.etcd_client import EtcdClient
 from tests.support.running_pool import until
 from tests.unit.node.etcd.members import SECONDS_MAX, Members
@@ -14,7 +15,7 @@ def test_members_are_reported_by_node_and_one_without_a_quorum_is_not_healthy(tm
     with closing(Members(tmp_path)) as members:
         settings = node_settings.partition(tmp_path / "data", 2)
         with closing(EtcdClient(settings.store)) as store:
-            check = HealthChecks(settings, store).store_members
+            check = HealthChecks(settings, store, NodeConditions()).store_members
             members.start(1, 2)
             one_down = (MemberHealth.UNREACHABLE, MemberHealth.HEALTHY, MemberHealth.HEALTHY)
             until(lambda: check() == one_down, SECONDS_MAX, lambda: str(check()))
