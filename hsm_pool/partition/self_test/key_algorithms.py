@@ -51,12 +51,12 @@ class _Service(Crypto):
     """The cryptographic service, with one given key instead of the pool's keys and roles."""
 
     def __init__(self, algorithm: Algorithm, key: KeyMaterial) -> None:
-        self._use = Use(_UNUSED, algorithm.name)
+        self.use = Use(_UNUSED, algorithm.name)
         self._key = key
         self._loaded = loaded_keys.load(key.key_type, key.material)
 
     def request(self, method: Callable[[Call, Use, Batch[Item]], BatchResult[Result]], item: Item) -> Result:
-        (result,) = method(_UNUSED, self._use, [item]).results
+        (result,) = method(_UNUSED, self.use, [item]).results
         return result
 
     def require_rejection(self, method: Callable[[Call, Use, Batch[Item]], Any], modified: Item) -> None:
@@ -198,7 +198,13 @@ def _ecdsa(algorithm: Algorithm) -> None:
 def _ml_dsa(algorithm: Algorithm) -> None:
     key = _generated_key(algorithm)
     public = _public(key)
-    if hasattr(public, "verify_mu"):  # with an older cryptography, partitions reject this algorithm
+    service = _Service(algorithm, key)
+    (signature,) = service.sign_message(_UNUSED, service.use, _DATA, _ADDITIONAL_DATA).results
+    _require_valid(public.verify, signature, _DATA, _ADDITIONAL_DATA)
+    for context in (_ADDITIONAL_DATA, b""):
+        (valid,) = service.verify_message(_UNUSED, service.use, _DATA, context, signature).results
+        require(valid == (context == _ADDITIONAL_DATA), "the verification of a message is wrong")
+    if hasattr(public, "verify_mu"):  # with an older cryptography, partitions cannot sign mu
         _require_valid(public.verify_mu, _sign(algorithm, key), _digest(algorithm))
 
 

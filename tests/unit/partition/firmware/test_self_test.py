@@ -116,6 +116,19 @@ def test_a_fault_in_only_some_signatures_is_detected(name, fault, monkeypatch):
     assert failing({name: TESTS[name]}) == {name}
 
 
+@pytest.mark.parametrize(
+    ("function", "fault"),
+    [
+        ("sign_message", lambda key, _, message, context: key.private.sign(message)),
+        ("verify_message", lambda *_: None),
+    ],
+    ids=["the context is ignored", "every signature verifies"],
+)
+def test_a_fault_in_the_signatures_of_messages_is_detected(function, fault, monkeypatch):
+    monkeypatch.setattr(operations, function, fault)
+    assert failing({"ML-DSA-44": TESTS["ML-DSA-44"]}) == {"ML-DSA-44"}
+
+
 def test_a_wrong_row_of_the_table_is_detected(monkeypatch):
     row = replace(algorithms.named("RSA-OAEP-256"), hash=hashes.SHA384())
     monkeypatch.setitem(algorithms._BY_NAME, row.name, row)
