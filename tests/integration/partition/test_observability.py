@@ -29,6 +29,7 @@ pytestmark = [pytest.mark.pool, pytest.mark.slow]
 KEY = "canary-of-a-key"
 LABELS = {
     "member",
+    "node",
     "plane",
     "role",
     "rpc_method",
