@@ -119,7 +119,7 @@ def test_a_fault_in_only_some_signatures_is_detected(name, fault, monkeypatch):
 @pytest.mark.parametrize(
     ("function", "fault"),
     [
-        ("sign_message", lambda key, _, message, context: key.private.sign(message)),
+        ("sign_message", lambda key, _, message, **__: key.private.sign(message)),
         ("verify_message", lambda *_: None),
     ],
     ids=["the context is ignored", "every signature verifies"],
