@@ -293,7 +293,8 @@ def test_a_pool_that_cannot_keep_the_cloud_says_so(lost_cloud, recover, tmp_path
     assert not (tmp_path / "new" / table.DOCUMENTS).exists()
     machines = Machines(("127.0.0.1", "127.0.0.2", "127.0.0.3"))
     new, review = recover(lost_cloud, machines=machines)
-    assert names_in(review) == {"network rules", lost}
+    assert names_in(review) == {"gateway", "network rules", lost}
+    assert review["settings"]["gateway"] == "none"
     assert new.pool_id == pool_files.pool_settings(lost_cloud)["pool_id"]
 
 

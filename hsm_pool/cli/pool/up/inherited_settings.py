@@ -44,6 +44,8 @@ def new_pool(
         warnings.append(f"the new pool was started with disabled hardening: {measures}")
     lost_settings = _lost_settings(lost) if lost else {}
     new_settings = _new_settings(new, pool_settings.wanted_cloud(gateway, cloud_options or {}), cloud)
+    if cloud_options is None or new.tokens != "development":
+        new_settings["gateway"] = NONE
     review = disk_review.serialize(findings.last_active_ms, lost_settings, new_settings, warnings)
     return replace(new, disk_review=review)
 
@@ -114,6 +116,8 @@ def _lost_settings(lost: LostPool) -> dict[str, str]:
         return known
     if lost.cloud:
         known |= _gateway_settings(replace(lost.cloud, name=lost.name))
+    if lost.pool_file.get("format") == MACHINE_FORMAT or not lost.partition.has_development_issuer:
+        known["gateway"] = NONE
     if policy := inherited_cloud.lost_policy(lost.directory):
         known["Azure Policy assignments"] = inherited_cloud.describe_policy(policy)
     source = lost.pool_file.get(POOL_FIELD)
