@@ -18,6 +18,7 @@ from tests.mutants import chaos_mutants
 from tests.mutants.copied_tree import copy_tree, mutated
 from tests.support.azure_programs import documented_program
 from tests.support.running_pool import ROOT
+from tests.support.tutorials import section
 from tests.support.unprivileged_machine import MHSM, Machine, unprivileged_machine
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full, pytest.mark.timeout(600)]
@@ -110,7 +111,7 @@ def test_the_guides_corrected_app_passes_a_sweep(machine, tmp_path):
     """test_readme.py sweeps the original."""
     (tmp_path / "app.py").write_text(documented_program("guides/testing/chaos.md", "## A sweep"))
     output = machine.run(*MHSM, "chaos", "--program", "python app.py", "--sweep").stdout
-    guide = (ROOT / "docs/guides/testing/chaos.md").read_text()
+    guide = section((ROOT / "docs/guides/testing/chaos.md").read_text(), "A sweep")
     assert re.search(r"```text\n(.*?)```", guide, re.DOTALL)[1] in output
 
 
