@@ -12,6 +12,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from hsm_pool.client.waiting import wait_until
+from hsm_pool.node.process_control.processes import state_of
 from tests.unit.tools.ceremony_runner.helpers import Administrator, ceremony, ceremony_argv
 
 
@@ -102,6 +104,9 @@ class Terminal:
         return bool(termios.tcgetattr(self.master)[3] & termios.ECHO)
 
     def type(self, text: str) -> None:
+        if "\x03" in text:
+            # A signal that arrives between a prompt and its read does not interrupt that read.
+            assert wait_until(lambda: state_of(self.process.pid) == "S", TERMINAL_SECONDS)
         os.write(self.master, text.encode())
 
     def end(self) -> int:
