@@ -52,7 +52,7 @@ def test_status_suggests_replacing_a_lost_disk_and_shows_an_unfinished_replaceme
     pool: RunningPool,
 ) -> None:
     """G5: two others serve, so no officer is needed; a started replacement is shown until it finishes."""
-    next_line = f"next: mhsm-fabric replace {LOST} --data-dir {pool.directory}\n"
+    next_line = f"next: mhsm-fabric replace {LOST} --yes --data-dir {pool.directory}\n"
     pool.send_signal(LOST, "partition", signal.SIGKILL)
     pool.await_states(["SERVING"] * 3)  # its second start, so an empty disk's first start is older
     node = Path(pool.connection.partitions[LOST].data_directory)
