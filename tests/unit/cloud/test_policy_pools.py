@@ -116,14 +116,18 @@ def test_an_extended_hsm_needs_the_supervisors_copies_but_no_running_region(clou
 
 
 @pytest.mark.parametrize("damaged", [False, True])
-def test_a_restart_publishes_what_was_stored_before_a_crash(cloud, damaged):
+def test_a_restart_publishes_what_was_stored_before_a_crash(cloud, damaged, monkeypatch):
     cloud.assign(deny(CONTENT_TYPE))
     before = cloud.copy()
     if damaged:
         (cloud.issuer / FILE).write_text("{")
     cloud.assignments = [deny(KEY_EXPIRY)]
     assert cloud.copy() == before
-    cloud.restart()
+    # A lost file's revision comes from the clock, in milliseconds. A real restart takes longer than that.
+    restarted_ns = (before.revision + 1) * 1_000_000
+    with monkeypatch.context() as patch:
+        patch.setattr("time.time_ns", lambda: restarted_ns)
+        cloud.restart()
     assert cloud.copy().current == (deny(KEY_EXPIRY),)
     assert cloud.copy().revision > before.revision
 
