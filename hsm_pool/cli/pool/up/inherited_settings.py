@@ -30,21 +30,21 @@ def new_pool(
 ) -> NewPool:
     """``cloud_options`` has the gateway's explicit options, and is None for a pool on three machines."""
     lost = findings.lost
-    new = wanted
+    new = inheritance.new_pool(lost, wanted, explicit) if lost else wanted
+    has_gateway = cloud_options is not None and new.tokens == "development"
     gateway = CloudSettings()
     cloud = InheritedCloud()
     warnings = list(findings.warnings)
     if lost:
-        new = inheritance.new_pool(lost, wanted, explicit)
-        if cloud_options is not None and new.tokens == "development":
-            gateway, cloud = _cloud(lost, new, cloud_options)
+        if has_gateway:
+            gateway, cloud = _cloud(lost, new, cloud_options or {})
         new = replace(new, admission_policy=_admission_policy(lost, new), cloud_files=cloud.files)
         warnings += [*_omissions(lost, new), *_disagreements(lost), *cloud.warnings]
     if measures := os.environ.get(DISABLE_HARDENING):
         warnings.append(f"the new pool was started with disabled hardening: {measures}")
     lost_settings = _lost_settings(lost) if lost else {}
     new_settings = _new_settings(new, pool_settings.wanted_cloud(gateway, cloud_options or {}), cloud)
-    if cloud_options is None or new.tokens != "development":
+    if not has_gateway:
         new_settings["gateway"] = NONE
     review = disk_review.serialize(findings.last_active_ms, lost_settings, new_settings, warnings)
     return replace(new, disk_review=review)
