@@ -27,8 +27,11 @@ def test_the_newest_of_three_images_is_chosen_with_one_command(tmp_path, is_runn
         machines.boot(*set(ALL) - set(first_to_start))
 
         def outdated():
-            findings = json.loads(machines.status("--json").stdout)["findings"]
-            return [each["node"] for each in findings if each["code"] == "DISKS_OUTDATED"]
+            status = json.loads(machines.status("--json").stdout)
+            # The status can compare only the disks of partitions that have started.
+            if any(row["saved_sequence"] is None for row in status["partitions"]):
+                return []
+            return [each["node"] for each in status["findings"] if each["code"] == "DISKS_OUTDATED"]
 
         # If members 1 and 2 briefly formed a majority, all partitions have caught up, so either will do.
         (chosen,) = until(outdated, 60, machines.status)
