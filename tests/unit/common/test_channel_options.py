@@ -18,7 +18,7 @@ import pytest
 from grpc._cython import cygrpc
 
 from hsm_pool.client.transport.channels import OPTIONS
-from hsm_pool.common.network.inner_channels import DIRECT
+from hsm_pool.common.network.inner_channels import DIRECT, open_channel
 from hsm_pool.partition.api.grpc import server
 from hsm_pool.partition.runtime import peer_broadcast, peer_client
 from hsm_pool.partition.store import etcd_client
@@ -36,13 +36,23 @@ print(f"127.0.0.1:{port}", flush=True)
 sys.stdin.read()
 """
 METHOD = "/test/Peer"
+
+
+def client_channel(address, options):
+    return grpc.insecure_channel(address, (*options, DIRECT))
+
+
+def inner_channel(address, options):
+    return open_channel(address, grpc.local_channel_credentials(), options)
+
+
 CHANNELS = {
-    "client": (OPTIONS, 10),
-    "etcd": (etcd_client.CHANNEL_OPTIONS, 15),
-    "peer": (peer_client._OPTIONS, 15),
-    "broadcast": (peer_broadcast._OPTIONS, 15),
+    "client": (client_channel, OPTIONS, 10),
+    "etcd": (inner_channel, etcd_client.CHANNEL_OPTIONS, 15),
+    "peer": (inner_channel, peer_client._OPTIONS, 15),
+    "broadcast": (inner_channel, peer_broadcast._OPTIONS, 15),
 }
-"""Each channel's options, and the documented seconds in which it detects a silent peer."""
+"""How each channel is opened, its options, and the documented seconds in which it detects a silent peer."""
 
 
 @contextmanager
@@ -55,10 +65,10 @@ def serving(options=server._OPTIONS):
             process.kill()
 
 
-def seconds_until_failure(options):
+def seconds_until_failure(connect, options):
     """Return how long a stream outlasts the pause of its server."""
     requests = queue.SimpleQueue()
-    with serving() as (process, address), grpc.insecure_channel(address, (*options, DIRECT)) as channel:
+    with serving() as (process, address), connect(address, options) as channel:
         responses = channel.stream_stream(METHOD)(iter(requests.get, None), timeout=45, wait_for_ready=True)
         try:
             requests.put(b"")
@@ -73,16 +83,20 @@ def seconds_until_failure(options):
 
 @pytest.mark.slow
 def test_a_stream_to_a_paused_server_fails_before_its_deadline():
-    assert seconds_until_failure(OPTIONS) < 45  # gRPC's default ping timeout is 60 s
+    assert seconds_until_failure(client_channel, OPTIONS) < 45  # gRPC's default ping timeout is 60 s
 
 
 @pytest.mark.full
 def test_channels_tolerate_a_stall_and_detect_a_pause_in_the_documented_time():
     # Without bandwidth probes, which are pings too, detection takes longest.
-    slowest = [(*options, ("grpc.http2.bdp_probe", 0)) for options, _ in CHANNELS.values()]
+    no_probes = ("grpc.http2.bdp_probe", 0)
     with ThreadPoolExecutor(len(CHANNELS)) as threads:
-        measured = dict(zip(CHANNELS, threads.map(seconds_until_failure, slowest), strict=True))
-    assert measured == pytest.approx({name: seconds for name, (_, seconds) in CHANNELS.items()}, abs=3)
+        runs = {
+            name: threads.submit(seconds_until_failure, connect, (*options, no_probes))
+            for name, (connect, options, _) in CHANNELS.items()
+        }
+    measured = {name: run.result() for name, run in runs.items()}
+    assert measured == pytest.approx({name: seconds for name, (*_, seconds) in CHANNELS.items()}, abs=3)
 
 
 @pytest.mark.full
