@@ -1322,6 +1322,7 @@ class AsyncMethods(AsyncBaseMethods):
         failover: bool = False,
         skip: int = 0,
         name: str = "",
+        response_latency: Duration | None = None,
         request_id: str | None = None,
     ) -> testing_pb2.Fault:
         """Make a pool that was created with --testing inject a fault, such as an error, into requests.
@@ -1342,6 +1343,7 @@ class AsyncMethods(AsyncBaseMethods):
             failover: Whether to make ``vault`` read-only, as :meth:`fail_over_vault` does.
             skip: The number of matching requests that run normally first.
             name: If given, only requests for the key, secret or certificate with this plain name match.
+            response_latency: The delay after the request has run, before its response is sent.
             request_id: The idempotency key, a UUID. By default, the client generates one.
         """
         return await self._add_fault(
@@ -1358,6 +1360,7 @@ class AsyncMethods(AsyncBaseMethods):
                 failover=failover,
                 skip=skip,
                 name=name,
+                response_latency=response_latency,
                 request_id=request_id,
             )
         )

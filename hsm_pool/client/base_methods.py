@@ -332,10 +332,11 @@ class AsyncBaseMethods:
     async def _add_fault(self, call: Call[testing_pb2.Fault]) -> testing_pb2.Fault:
         requested = call.request.fault
         fault = await self._run(call)
-        if (requested.skip or requested.name) and not (fault.skip or fault.name):
-            # Older firmware dropped the fields, so the fault selects too many requests.
-            await self._run(testing_calls.clear_faults(fault.id))
-            raise VersionsDiffer("the pool does not support a fault's skip and name: upgrade it first")
+        for field in ("skip", "name", "response_latency_ms", "hold"):
+            if getattr(requested, field) and not getattr(fault, field):
+                # Older firmware dropped the field, so the fault would do something else than requested.
+                await self._run(testing_calls.clear_faults(fault.id))
+                raise VersionsDiffer(f"the pool does not support a fault's {field}: upgrade it first")
         return fault
 
     async def fail_back_vault(self, name: str) -> bool:

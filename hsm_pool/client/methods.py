@@ -343,10 +343,11 @@ class BaseMethods:
     def _add_fault(self, call: Call[testing_pb2.Fault]) -> testing_pb2.Fault:
         requested = call.request.fault
         fault = self._run(call)
-        if (requested.skip or requested.name) and not (fault.skip or fault.name):
-            # Older firmware dropped the fields, so the fault selects too many requests.
-            self._run(testing_calls.clear_faults(fault.id))
-            raise VersionsDiffer("the pool does not support a fault's skip and name: upgrade it first")
+        for field in ("skip", "name", "response_latency_ms", "hold"):
+            if getattr(requested, field) and not getattr(fault, field):
+                # Older firmware dropped the field, so the fault would do something else than requested.
+                self._run(testing_calls.clear_faults(fault.id))
+                raise VersionsDiffer(f"the pool does not support a fault's {field}: upgrade it first")
         return fault
 
     def fail_back_vault(self, name: str) -> bool:
@@ -1661,6 +1662,7 @@ class Methods(BaseMethods):
         failover: bool = False,
         skip: int = 0,
         name: str = "",
+        response_latency: Duration | None = None,
         request_id: str | None = None,
     ) -> testing_pb2.Fault:
         """Make a pool that was created with --testing inject a fault, such as an error, into requests.
@@ -1681,6 +1683,7 @@ class Methods(BaseMethods):
             failover: Whether to make ``vault`` read-only, as :meth:`fail_over_vault` does.
             skip: The number of matching requests that run normally first.
             name: If given, only requests for the key, secret or certificate with this plain name match.
+            response_latency: The delay after the request has run, before its response is sent.
             request_id: The idempotency key, a UUID. By default, the client generates one.
         """
         return self._add_fault(
@@ -1697,6 +1700,7 @@ class Methods(BaseMethods):
                 failover=failover,
                 skip=skip,
                 name=name,
+                response_latency=response_latency,
                 request_id=request_id,
             )
         )

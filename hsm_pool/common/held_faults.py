@@ -1,7 +1,8 @@
 """The list of the faults that are held on one machine of a pool.
 
 The supervisor and the node agents read it before they restart a process, and a partition reads it to learn
-whether it is isolated. It is in ``policy/``, which all of their sandboxes may read but not write.
+whether it is isolated, and whether a hold waits for a request. It is in ``policy/``, which all of their
+sandboxes may read but not write.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from typing import Any, Final, NamedTuple
 
 from hsm_pool.common.files.atomic_write import remove_durably, write_atomically
 from hsm_pool.common.files.regular_files import read_own_file
+from hsm_pool.common.settings import PartitionSettings
 from hsm_pool.limits import PARTITIONS
 
 FILE: Final = "policy/held-faults.json"
@@ -38,7 +40,17 @@ class Hold(NamedTuple):
     nodes: tuple[int, ...]
     """Empty if the fault affects a process that the nodes share."""
     parts: tuple[str, ...]
-    """The names of the processes, as in connection.json."""
+    """The names of the processes, as in connection.json. A hold at the next request has none at first."""
+    awaits_request: bool = False
+    """Whether a partition must delay the next request, because the fault is not in place yet."""
+    request: str = ""
+    """The request that was in flight when the fault took effect, such as "KeySign signer"."""
+    problem: str = ""
+    """Why no request met a hold at the next request."""
+
+    @property
+    def is_at_request(self) -> bool:
+        return bool(self.awaits_request or self.request or self.problem)
 
     @property
     def targets(self) -> list[tuple[int, str]]:
@@ -47,12 +59,19 @@ class Hold(NamedTuple):
 
     @property
     def survives_restart(self) -> bool:
-        return self.action in {Action.STOP_REGION, Action.DRAIN}
+        return bool(self.parts) and self.action in {Action.STOP_REGION, Action.DRAIN}
 
     def __str__(self) -> str:
+        if not self.parts:
+            return f"{self.fault} at the next request"
         if 0 < len(self.nodes) < PARTITIONS:
             return f"{self.fault} at partition {' and '.join(map(str, self.nodes))}"
         return self.fault
+
+
+def directory_of(settings: PartitionSettings) -> Path:
+    """Return the data directory whose list applies to a partition."""
+    return Path(settings.admission_policy_file).parent.parent
 
 
 def read(directory: Path) -> list[Hold]:
@@ -66,7 +85,23 @@ def read(directory: Path) -> list[Hold]:
 def _parse(**fields: Any) -> Hold:
     hold = Hold(**fields)
     nodes = tuple(map(range(PARTITIONS).index, hold.nodes))
-    return Hold(str(hold.id), str(hold.fault), Action(hold.action), nodes, tuple(map(str, hold.parts)))
+    return Hold(
+        str(hold.id),
+        str(hold.fault),
+        Action(hold.action),
+        nodes,
+        tuple(map(str, hold.parts)),
+        bool(hold.awaits_request),
+        str(hold.request),
+        str(hold.problem),
+    )
+
+
+def _serialize(hold: Hold) -> dict[str, Any]:
+    """Omit the unused optional fields, because the processes of 1.7 and 1.8 ignore a list that has them."""
+    return {
+        name: value for name, value in hold._asdict().items() if value or name not in hold._field_defaults
+    }
 
 
 def write(directory: Path, holds: Sequence[Hold]) -> None:
@@ -74,7 +109,7 @@ def write(directory: Path, holds: Sequence[Hold]) -> None:
     if holds:
         # The pool's other users must be able to read the file at every moment, whatever the umask is.
         staged = file.with_suffix(".new")
-        write_atomically(staged, json.dumps([hold._asdict() for hold in holds]).encode())
+        write_atomically(staged, json.dumps(list(map(_serialize, holds))).encode())
         staged.chmod(0o644)
         staged.replace(file)
     elif file.exists():
@@ -91,6 +126,11 @@ def forget_ended(directory: Path) -> None:
 
 def is_held(directory: Path, action: Action, part: str, node: int = 0) -> bool:
     return any(hold.action is action and (node, part) in hold.targets for hold in read(directory))
+
+
+def awaiting_request(directory: Path) -> tuple[str, ...]:
+    """Return the IDs of the holds that wait for a request."""
+    return tuple(hold.id for hold in read(directory) if hold.awaits_request)
 
 
 def must_stay_dead(directory: Path, part: str, node: int = 0) -> bool:

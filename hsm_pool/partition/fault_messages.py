@@ -24,6 +24,8 @@ def encode_fault(fault: Fault) -> testing_pb2.Fault:
         failover=fault.failover,
         skip=fault.skip,
         name=fault.name,
+        response_latency_ms=fault.response_latency_ms,
+        hold=fault.hold,
     )
 
 
@@ -49,6 +51,8 @@ def decode_fault(message: testing_pb2.Fault) -> Fault:
         failover=message.failover,
         skip=message.skip,
         name=message.name,
+        response_latency_ms=message.response_latency_ms,
+        hold=message.hold,
     )
 
 

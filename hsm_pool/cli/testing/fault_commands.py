@@ -9,6 +9,7 @@ import click
 from hsm_pool.cli.common.lazy import Deferred, LazyGroup
 from hsm_pool.cli.common.options import CommonOptions, as_administrator, request_id_option
 from hsm_pool.cli.common.output import format_count
+from hsm_pool.cli.common.request_filters import request_filters
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.common import durations, held_faults
 from hsm_pool.errors import MHSMError, VaultNotFound
@@ -54,6 +55,9 @@ def fault_group() -> None:
 @click.option("--retry-after", type=click.IntRange(1), metavar="SECONDS", help="Retry-After header to send.")
 @click.option("--latency", metavar="DURATION", help="Delay before the request runs, such as 250ms or 2s.")
 @click.option(
+    "--response-latency", metavar="DURATION", help="Delay after the request has run, before its response."
+)
+@click.option(
     "--connection-reset",
     type=click.Choice(["before", "after"]),
     help="Reset the connection before the request runs, or after its change is committed.",
@@ -77,31 +81,14 @@ def fault_group() -> None:
     metavar="N",
     help="Random seed that decides which requests --rate selects.",
 )
-@click.option(
-    "--operation",
-    "operations",
-    metavar="NAME",
-    multiple=True,
-    help="Operation to affect, such as SecretGet or KeySign; repeatable. By default, all operations on "
-    "keys, secrets and certificates.",
-)
-@click.option("--vault", metavar="NAME", default="", help="Affect only requests to this vault.")
-@click.option(
-    "--name", metavar="NAME", default="", help="Affect only requests for this key, secret or certificate."
-)
-@click.option(
-    "--skip",
-    type=click.IntRange(0),
-    default=0,
-    metavar="N",
-    help="Number of matching requests that run normally first.",
-)
+@request_filters
 @request_id_option
 @as_administrator
 def add(
     status: str | None,
     retry_after: int | None,
     latency: str | None,
+    response_latency: str | None,
     connection_reset: Literal["before", "after"] | None,
     count: int | None,
     rate: float | None,
@@ -121,6 +108,7 @@ def add(
             status=int(status or 0),
             retry_after_seconds=retry_after or 0,
             latency=latency,
+            response_latency=response_latency,
             connection_reset=connection_reset,
             count=count,
             rate=rate,
@@ -169,6 +157,8 @@ def clear(fault_id: int | None, request_id: str, common: CommonOptions) -> None:
 def describe_effect(fault: testing_pb2.Fault) -> str:
     parts = (
         fault.latency_ms and f"latency {durations.format_ms(fault.latency_ms)}",
+        fault.response_latency_ms and f"response latency {durations.format_ms(fault.response_latency_ms)}",
+        fault.hold and "only until a held fault is in place",
         fault.status and f"status {fault.status}",
         fault.retry_after_seconds and f"Retry-After {fault.retry_after_seconds}",
         fault.connection_reset and f"connection reset {_RESETS[fault.connection_reset]} the commit",
@@ -206,6 +196,7 @@ def _document(fault: testing_pb2.Fault) -> dict[str, Any]:
         "status": fault.status or None,
         "retry_after_seconds": fault.retry_after_seconds or None,
         "latency_ms": fault.latency_ms,
+        "response_latency_ms": fault.response_latency_ms,
         "connection_reset": _RESETS[fault.connection_reset],
         "count": fault.count or None,
         "rate": fault.rate or None,

@@ -42,6 +42,7 @@ class FaultFields(TypedDict, total=False):
     failover: bool
     skip: int
     name: str
+    response_latency: Duration | None
     request_id: str | None
 
 
@@ -109,6 +110,7 @@ def add_fault(
     failover: bool = False,
     skip: int = 0,
     name: str = "",
+    response_latency: Duration | None = None,
     request_id: str | None = None,
 ) -> Call[testing_pb2.Fault]:
     """Make a pool that was created with --testing inject a fault, such as an error, into requests.
@@ -127,6 +129,7 @@ def add_fault(
         failover: Whether to make ``vault`` read-only, as :meth:`fail_over_vault` does.
         skip: The number of matching requests that run normally first.
         name: If given, only requests for the key, secret or certificate with this plain name match.
+        response_latency: The delay after the request has run, before its response is sent.
     """
     if connection_reset not in _RESETS:
         raise InvalidField("connection_reset must be 'before', 'after' or None", field="connection_reset")
@@ -134,7 +137,10 @@ def add_fault(
         testing_pb2.Fault,
         status=status,
         retry_after_seconds=retry_after_seconds,
-        latency_ms=None if latency is None else milliseconds(latency, "latency"),
+        latency_ms=milliseconds("0s" if latency is None else latency, "latency"),
+        response_latency_ms=milliseconds(
+            "0s" if response_latency is None else response_latency, "response_latency"
+        ),
         connection_reset=_RESETS[connection_reset],
         count=count,
         rate=rate,

@@ -437,6 +437,8 @@ class DrawFault:
     vault: str
     name: str = ""
     """The name of the requested object, in lowercase."""
+    holds: tuple[str, ...] = ()
+    """The IDs of the held faults that wait for this request."""
 
 
 @dataclass(frozen=True, slots=True)

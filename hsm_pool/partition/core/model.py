@@ -336,6 +336,8 @@ class Fault:
     failover: bool = False
     skip: int = 0
     name: str = ""
+    response_latency_ms: int = 0
+    hold: str = ""
 
     @property
     def active(self) -> bool:
@@ -346,6 +348,7 @@ class Fault:
         """What the fault does, as the audit log shows it, such as ``latency=250ms,status=429``."""
         parts = (
             f"latency={self.latency_ms}ms" if self.latency_ms else "",
+            f"response_latency={self.response_latency_ms}ms" if self.response_latency_ms else "",
             f"status={self.status}" if self.status else "",
             f"reset={self.connection_reset.name.lower()}" if self.connection_reset else "",
             "failover" if self.failover else "",
@@ -940,7 +943,8 @@ def estimated_bytes(record: Record) -> int:  # noqa: C901 - one case per record 
         case ExternalEndpointsRecord():
             return 300 + 400 * (len(record.endpoints) + len(record.changes))
         case FaultsRecord():
-            return 140 + sum(130 + _text_bytes((fault.name, *fault.operations)) for fault in record.faults)
+            sizes = (_text_bytes((fault.name, fault.hold, *fault.operations)) for fault in record.faults)
+            return 140 + sum(140 + size for size in sizes)
         case EventPage():
             return 50 + 250 * len(record.events)
         case WatchRecord():

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
-CURRENT: Final = 11
+CURRENT: Final = 12
 """The record level that this release supports."""
 
 VAULTS_AND_EXTERNAL_KEYS: Final = 1
@@ -33,3 +33,5 @@ REGIONS: Final = 9
 # From level 10 on, a partition accepts a renewal within a transaction. Only 1.3 to 1.6 send those.
 FAULT_OCCURRENCES: Final = 11
 """Below this level, a partition ignores an injected fault's ``skip`` and ``name``."""
+FAULT_TIMING: Final = 12
+"""Below this level, a partition ignores an injected fault's ``response_latency_ms`` and ``hold``."""

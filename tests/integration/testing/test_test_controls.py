@@ -47,7 +47,7 @@ from mhsm.testing.v1 import testing_pb2
 from tests.support.in_process.pool import InProcessPool
 from tests.support.rest_client import RestClient, send, token_of
 from tests.support.role_tables import GUIDS
-from tests.support.running_pool import TestOfficer
+from tests.support.running_pool import TestOfficer, until
 
 if TYPE_CHECKING:
     from azure.keyvault.keys import KeyClient
@@ -445,6 +445,39 @@ def test_latency_delays_the_request(administrator: Pool, rest: RestClient) -> No
     assert (record["resultType"], record["properties"]["injectedEffect"]) == ("Success", "latency=300ms")
 
 
+def test_a_response_latency_commits_a_write_whose_caller_gives_up(pool, administrator, user):
+    fault = administrator.add_fault(response_latency="60s", operations="KeyCreate", count=1)
+    with Pool(pool.connection, partition=0, timeout_seconds=2) as impatient, pytest.raises(MHSMError):
+        impatient.create_key("late", **EC)
+    assert user.get_key("late")
+    query = audit_calls.query_records(
+        audit_pb2.QueryRecordsRequest(operation_name="KeyCreate", page_size=1000)
+    )
+
+    def reasons():
+        records = [AuditRecord.parse(each.json) for each in administrator.call(query, 0).records]
+        return [each.reason for each in records if each.properties.get("injectedFault") == fault.id]
+
+    until(lambda: reasons() == ["", "COMMIT_UNKNOWN"], 30, "the record of the lost response")
+
+
+def test_a_response_latency_delays_a_result_and_an_error(administrator, rest):
+    administrator.add_fault(response_latency="300ms", count=2)
+    for name, status in (("target", 200), ("missing", 404)):
+        began = time.monotonic()
+        assert rest.call("GET", f"/keys/{name}").status == status
+        assert time.monotonic() - began >= 0.3
+    with pytest.raises(InvalidField, match="must not have a status"):
+        administrator.add_fault(response_latency="1s", status=503)
+
+
+def test_the_fault_of_a_hold_that_does_not_wait_matches_nothing(administrator, rest):
+    call = testing_calls.add_fault(status=503)
+    call.request.fault.hold = "ended"
+    administrator.call(call)
+    assert rest.call("GET", "/keys/target").status == 200
+
+
 def test_a_reset_before_the_commit_changes_nothing(administrator: Pool, user: Pool, rest: RestClient) -> None:
     administrator.add_fault(connection_reset="before", count=1)
     with pytest.raises(ConnectionResetError):
@@ -606,11 +639,11 @@ def test_occurrences_are_counted_across_rest_and_grpc(administrator, user, rest)
     assert [rest.call("GET", f"/keys/{name}").status for name in names] == [404, 200, 403, 200]
 
 
-@pytest.mark.parametrize("field", [{"skip": 1}, {"name": "target"}])
+@pytest.mark.parametrize("field", [{"skip": 1}, {"name": "target"}, {"response_latency": "1s"}])
 def test_a_filter_that_older_firmware_would_ignore_is_rejected(administrator, monkeypatch, field):
     monkeypatch.setattr(peers.Peers, "record_level", lambda _: 10)
     with pytest.raises(VersionsDiffer, match="a partition runs"):
-        administrator.add_fault(status=500, **field)
+        administrator.add_fault(latency="1ms", **field)
     send = administrator._run
 
     def send_as_older_firmware_reads_it(call):
@@ -618,7 +651,7 @@ def test_a_filter_that_older_firmware_would_ignore_is_rejected(administrator, mo
 
     monkeypatch.setattr(administrator, "_run", send_as_older_firmware_reads_it)
     with pytest.raises(VersionsDiffer, match="the pool does not support"):
-        administrator.add_fault(status=500, **field)
+        administrator.add_fault(latency="1ms", **field)
     assert administrator.list_faults() == []
 
 

@@ -8,7 +8,6 @@ is called. The replica and the lease see only a failed network.
 from __future__ import annotations
 
 from contextlib import suppress
-from pathlib import Path
 from typing import Any
 
 import grpc
@@ -27,7 +26,7 @@ class Isolation:
 
     def __init__(self, settings: PartitionSettings) -> None:
         self._settings = settings
-        self._directory = Path(settings.admission_policy_file).parent.parent
+        self._directory = held_faults.directory_of(settings)
         SWITCH.is_enabled = settings.testing
         self.update()
 

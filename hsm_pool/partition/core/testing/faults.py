@@ -27,7 +27,8 @@ def matches(fault: Fault, command: DrawFault) -> bool:
     """Return whether an injected fault is active and all its filters match a request."""
     selected = command.operation in fault.operations if fault.operations else command.on_objects
     is_target = fault.vault in {"", command.vault} and fault.name in {"", command.name}
-    return fault.active and not fault.failover and selected and is_target
+    is_awaited = fault.hold in {"", *command.holds}
+    return fault.active and not fault.failover and selected and is_target and is_awaited
 
 
 def apply(command: FaultCommand, view: View) -> tuple[FaultsReply, Changes]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import NamedTuple
@@ -49,6 +50,8 @@ class Call:
     """The target vault; "" for the Managed HSM, or until the request has been parsed."""
     management: Management | None = field(default=None, kw_only=True)
     """What a Resource Manager request needs. Every ``Access`` of the call then asks for this."""
+    delay_response: Callable[[], None] | None = field(default=None, kw_only=True)
+    """Set by an injected fault. The pipeline calls it after the handler has returned or raised."""
 
     @property
     def caller(self) -> Caller:

@@ -259,7 +259,7 @@ class RequestPipeline:
             if call.identity.is_provisional:
                 self._check_provisional(call)
             call.deadline = _operation_deadline(rule, deadline, admitted)
-            return handler(call)
+            return _handle(call, handler)
 
     def _run_inline(self, call: Call, handler: Callable[[Call], R], queues: CallQueues) -> R:
         """Run a non-blocking call directly on the current thread, without queuing it.
@@ -308,7 +308,7 @@ class RequestPipeline:
                 call = Call(stream.caller, rule, record, running, vault=stream.vault)
                 if call.identity.is_provisional:
                     self._check_provisional(call)
-                response = handler(call)
+                response = _handle(call, handler)
             self._audit_success(call, None)
         except Exception as error:  # noqa: BLE001 - translated
             raise self._fail(error, stream.method, record) from None
@@ -338,6 +338,14 @@ class RequestPipeline:
             detail = error.metadata.get("action", error.message)
             _log.warning("access refused", method=method, reason=error.reason, cause=detail)
         return RequestFailed(error, record)
+
+
+def _handle(call: Call, handler: Callable[[Call], R]) -> R:
+    try:
+        return handler(call)
+    finally:
+        if call.delay_response:
+            call.delay_response()
 
 
 def _queue_deadline(deadline: Deadline) -> Deadline:

@@ -11,7 +11,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from typing import Final
 
+from hsm_pool.common import held_faults
 from hsm_pool.errors import (
     FaultInjected,
     InternalError,
@@ -26,7 +28,7 @@ from hsm_pool.partition.core.commands import DrawFault, FaultsReply, Reply
 from hsm_pool.partition.core.model import ConnectionReset, Fault
 from hsm_pool.partition.core.objects.ids import ObjectId, ObjectKind
 from hsm_pool.partition.core.testing import faults
-from hsm_pool.partition.deadline import boot_time
+from hsm_pool.partition.deadline import Deadline, boot_time
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.serving import Serving
 from hsm_pool.partition.services.pipeline import operations, values
@@ -34,6 +36,9 @@ from hsm_pool.partition.services.pipeline.call import Call
 from hsm_pool.partition.services.testing import fault_targets
 from hsm_pool.partition.services.vaults.vaults import checked_name
 from hsm_pool.partition.store.committer import Mutation
+
+_TOOLS: Final = "/client/administrator"
+"""The end of the identity of the fixtures, the status and the other tools."""
 
 
 class FaultInjector:
@@ -44,6 +49,7 @@ class FaultInjector:
 
     def __init__(self, partition: Partition) -> None:
         self._partition = partition
+        self._directory = held_faults.directory_of(partition.settings)
 
     def inject(self, call: Call, resource: Callable[[], str], method: str = "") -> None:
         """Delay or fail a call if a configured fault matches it. The API calls this before the operation.
@@ -67,49 +73,77 @@ class FaultInjector:
         operation = operations.audit_name(method)
         vault, collection, name = _split(resource())
         command = DrawFault(operation, operation in fault_targets.OBJECT_OPERATIONS, vault, name.lower())
+        if any(fault.hold and fault.active for fault in listed) and not call.identity.uri.endswith(_TOOLS):
+            command = replace(command, holds=held_faults.awaiting_request(self._directory))
         if not any(faults.matches(fault, command) for fault in listed):
             return
-        began, replica = boot_time(), serving.replica
+        began = boot_time()
+        replica = serving.replica
         reset_id = faults.stored(replica.snapshot.state).reset_id
+        target = _object_id(vault, collection, name)
 
         def was_reset() -> bool:
             return faults.stored(replica.snapshot.state).reset_id != reset_id
 
+        def wait(fault: Fault, seconds: float) -> bool:
+            """Return True as soon as the delay must end early."""
+            if fault.hold and fault.hold not in held_faults.awaiting_request(self._directory):
+                return True
+            return replica.wait_until(lambda: replica.lease.stopped or was_reset(), seconds)
+
         with call.deadline.idle():
-            fault = call.record.fault = _draw(serving, call, command)
+            fault = call.record.fault = _draw(serving, call, command, target)
             if fault is None:
                 return
-            delay_seconds = began + fault.latency_ms / 1000 - boot_time()
-            wait = partial(replica.wait_until, lambda: replica.lease.stopped or was_reset())
+            delayed_until = began + fault.latency_ms / 1000
             try:
-                call.deadline.wait_with_caller(wait, delay_seconds)
+                call.deadline.wait_with_caller(partial(wait, fault), delayed_until - boot_time())
             except RequestLost:
-                call.record.object_id = _object_id(vault, collection, name)
+                call.record.object_id = target
                 raise
         if was_reset():  # otherwise a delayed write would change the next test's state
             fault = call.record.fault = replace(fault, status=503, connection_reset=ConnectionReset.NONE)
         # The delay stands for a slow network, so it does not use up the operation's time limit.
-        call.deadline = call.deadline._replace(at=call.deadline.at + fault.latency_ms / 1000)
+        call.deadline = call.deadline._replace(at=call.deadline.at + min(boot_time(), delayed_until) - began)
         if fault.status or fault.connection_reset is ConnectionReset.BEFORE:
-            call.record.object_id = _object_id(vault, collection, name)
+            call.record.object_id = target
             raise _error(fault, call)
+        if fault.response_latency_ms:
+            seconds = fault.response_latency_ms / 1000
+            call.delay_response = partial(_delay_response, call.deadline, partial(wait, fault), seconds)
 
 
-def _draw(serving: Serving, call: Call, command: DrawFault) -> Fault | None:
+def _delay_response(deadline: Deadline, wait: Callable[[float], bool], seconds: float) -> None:
+    """Raise RequestLost if the caller gives up. The audit log then shows that it got no response."""
+    with deadline.idle():
+        deadline.wait_with_caller(wait, seconds)
+
+
+def _draw(serving: Serving, call: Call, command: DrawFault, target: ObjectId | None) -> Fault | None:
     """Decide whether to inject a fault into a request that matches one or more configured faults.
 
     The decision is committed in a transaction, which also updates the faults' request counters. Return the
     fault to inject, or None if the request should run normally.
     """
-    replies: list[Reply] = []
+    record = serving.committer.internal_operation(DrawFault.__name__)
+    drawn: list[Fault | None] = []
 
     def keep(reply: Reply) -> bytes:
-        replies.append(reply)  # after a conflict the command is evaluated again, so the last reply counts
+        """After a conflict the command is evaluated again, so the last reply counts."""
+        assert isinstance(reply, FaultsReply)
+        fault = next(iter(reply.faults), None)
+        drawn.append(fault)
+        record.details = None
+        if fault and fault.hold:  # the request's own record is written too late, or never
+            record.details = {
+                "hold": fault.hold,
+                "delayedRequest": f"{command.operation} {target or ''}".strip(),
+                "delayedCorrelationId": call.record.correlation_id,
+            }
         return b""
 
-    serving.committer.submit(Mutation(command, encode_reply=keep), call.deadline)
-    assert isinstance(replies[-1], FaultsReply)
-    return next(iter(replies[-1].faults), None)
+    serving.committer.submit(Mutation(command, operation=record, encode_reply=keep), call.deadline)
+    return drawn[-1]
 
 
 def _split(resource: str) -> tuple[str, str, str]:

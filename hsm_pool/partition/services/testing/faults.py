@@ -20,6 +20,7 @@ from hsm_pool.partition.store import record_levels
 
 A = TypeVar("A")
 _STATUSES: Final = (401, 403, 429, 500, 502, 503, 504)
+_HOLD_LENGTH_MAX: Final = 128
 
 
 class Faults:
@@ -45,6 +46,12 @@ class Faults:
         if fault.skip or fault.name:
             mutations.require_record_level(
                 serving, record_levels.FAULT_OCCURRENCES, "a fault's skip and name"
+            )
+        if fault.response_latency_ms or fault.hold:
+            mutations.require_record_level(
+                serving,
+                record_levels.FAULT_TIMING,
+                "a fault's response latency and hold",
             )
         described = {
             "effect": fault.effect,
@@ -79,6 +86,7 @@ def checked(fault: Fault) -> Fault:
     for field, value, lowest, highest in (
         ("retry_after_seconds", fault.retry_after_seconds, 0, limits.FAULT_RETRY_AFTER_SECONDS_MAX),
         ("latency_ms", fault.latency_ms, 0, limits.FAULT_LATENCY_MS_MAX),
+        ("response_latency_ms", fault.response_latency_ms, 0, limits.FAULT_LATENCY_MS_MAX),
         ("count", fault.count, 1, limits.FAULT_COUNT_MAX),
         ("skip", fault.skip, 0, limits.FAULT_COUNT_MAX),
         ("seed", fault.seed, 0, limits.FAULT_SEED_MAX),
@@ -100,6 +108,12 @@ def checked(fault: Fault) -> Fault:
             fault.status and fault.connection_reset,
             "a fault must not have both a status and a connection reset",
         ),
+        (
+            "response_latency_ms",
+            fault.response_latency_ms and (fault.status or fault.connection_reset),
+            "a fault with a response latency must not have a status or a connection reset",
+        ),
+        ("hold", len(fault.hold) > _HOLD_LENGTH_MAX, f"hold must have at most {_HOLD_LENGTH_MAX} characters"),
         (
             "retry_after_seconds",
             fault.retry_after_seconds and fault.status < 429,

@@ -15,7 +15,7 @@ _sym_db = _symbol_database.Default()
 from google.protobuf import timestamp_pb2 as google_dot_protobuf_dot_timestamp__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1dmhsm/testing/v1/testing.proto\x12\x0fmhsm.testing.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"H\n\x05\x43lock\x12\'\n\x03now\x18\x01 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x16\n\x0eoffset_seconds\x18\x02 \x01(\x04\"\x11\n\x0fGetClockRequest\"9\n\x10GetClockResponse\x12%\n\x05\x63lock\x18\x01 \x01(\x0b\x32\x16.mhsm.testing.v1.Clock\":\n\x13\x41\x64vanceClockRequest\x12\x0f\n\x07seconds\x18\x01 \x01(\x04\x12\x12\n\nrequest_id\x18\x02 \x01(\t\"V\n\x14\x41\x64vanceClockResponse\x12%\n\x05\x63lock\x18\x01 \x01(\x0b\x32\x16.mhsm.testing.v1.Clock\x12\x17\n\x0fpending_actions\x18\x02 \x01(\r\":\n\x13SetRoleDelayRequest\x12\x0f\n\x07seconds\x18\x01 \x01(\x04\x12\x12\n\nrequest_id\x18\x02 \x01(\t\"\x16\n\x14SetRoleDelayResponse\"\xcc\x02\n\x05\x46\x61ult\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0e\n\x06status\x18\x02 \x01(\r\x12\x1b\n\x13retry_after_seconds\x18\x03 \x01(\r\x12\x12\n\nlatency_ms\x18\x04 \x01(\r\x12:\n\x10\x63onnection_reset\x18\x05 \x01(\x0e\x32 .mhsm.testing.v1.ConnectionReset\x12\x12\n\x05\x63ount\x18\x06 \x01(\rH\x00\x88\x01\x01\x12\x11\n\x04rate\x18\x07 \x01(\x01H\x01\x88\x01\x01\x12\x0c\n\x04seed\x18\x08 \x01(\x04\x12\x12\n\noperations\x18\t \x03(\t\x12\r\n\x05vault\x18\n \x01(\t\x12\x0f\n\x07matched\x18\x0b \x01(\x04\x12\x10\n\x08injected\x18\x0c \x01(\x04\x12\x10\n\x08\x66\x61ilover\x18\r \x01(\x08\x12\x0c\n\x04skip\x18\x0e \x01(\r\x12\x0c\n\x04name\x18\x0f \x01(\tB\x08\n\x06_countB\x07\n\x05_rate\"L\n\x0f\x41\x64\x64\x46\x61ultRequest\x12%\n\x05\x66\x61ult\x18\x01 \x01(\x0b\x32\x16.mhsm.testing.v1.Fault\x12\x12\n\nrequest_id\x18\x02 \x01(\t\"9\n\x10\x41\x64\x64\x46\x61ultResponse\x12%\n\x05\x66\x61ult\x18\x01 \x01(\x0b\x32\x16.mhsm.testing.v1.Fault\"\x13\n\x11ListFaultsRequest\"<\n\x12ListFaultsResponse\x12&\n\x06\x66\x61ults\x18\x01 \x03(\x0b\x32\x16.mhsm.testing.v1.Fault\"@\n\x12\x43learFaultsRequest\x12\x0f\n\x02id\x18\x01 \x01(\x04H\x00\x88\x01\x01\x12\x12\n\nrequest_id\x18\x02 \x01(\tB\x05\n\x03_id\"=\n\x13\x43learFaultsResponse\x12&\n\x06\x66\x61ults\x18\x01 \x03(\x0b\x32\x16.mhsm.testing.v1.Fault\"H\n\x05Grant\x12\x14\n\x0cprincipal_id\x18\x01 \x01(\t\x12\x1a\n\x12role_definition_id\x18\x02 \x01(\t\x12\r\n\x05scope\x18\x03 \x01(\t\"\xa6\x01\n\x12SetBaselineRequest\x12\x0e\n\x06vaults\x18\x01 \x03(\t\x12\x0f\n\x07objects\x18\x02 \x03(\t\x12\x30\n\x10role_assignments\x18\x03 \x03(\x0b\x32\x16.mhsm.testing.v1.Grant\x12\x0f\n\x07replace\x18\x04 \x01(\x08\x12\x12\n\nrequest_id\x18\x05 \x01(\t\x12\x18\n\x10role_definitions\x18\x06 \x03(\t\"\x15\n\x13SetBaselineResponse\">\n\x0cResetRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x1a\n\x12\x66orget_request_ids\x18\x02 \x01(\x08\"*\n\rResetResponse\x12\x19\n\x11remaining_objects\x18\x01 \x01(\r*l\n\x0f\x43onnectionReset\x12 \n\x1c\x43ONNECTION_RESET_UNSPECIFIED\x10\x00\x12\x1b\n\x17\x43ONNECTION_RESET_BEFORE\x10\x01\x12\x1a\n\x16\x43ONNECTION_RESET_AFTER\x10\x02\x32\xbf\x05\n\x0eTestingService\x12O\n\x08GetClock\x12 .mhsm.testing.v1.GetClockRequest\x1a!.mhsm.testing.v1.GetClockResponse\x12[\n\x0c\x41\x64vanceClock\x12$.mhsm.testing.v1.AdvanceClockRequest\x1a%.mhsm.testing.v1.AdvanceClockResponse\x12O\n\x08\x41\x64\x64\x46\x61ult\x12 .mhsm.testing.v1.AddFaultRequest\x1a!.mhsm.testing.v1.AddFaultResponse\x12U\n\nListFaults\x12\".mhsm.testing.v1.ListFaultsRequest\x1a#.mhsm.testing.v1.ListFaultsResponse\x12X\n\x0b\x43learFaults\x12#.mhsm.testing.v1.ClearFaultsRequest\x1a$.mhsm.testing.v1.ClearFaultsResponse\x12[\n\x0cSetRoleDelay\x12$.mhsm.testing.v1.SetRoleDelayRequest\x1a%.mhsm.testing.v1.SetRoleDelayResponse\x12X\n\x0bSetBaseline\x12#.mhsm.testing.v1.SetBaselineRequest\x1a$.mhsm.testing.v1.SetBaselineResponse\x12\x46\n\x05Reset\x12\x1d.mhsm.testing.v1.ResetRequest\x1a\x1e.mhsm.testing.v1.ResetResponseBN\n\x0fmhsm.testing.v1B\x0cTestingProtoP\x01Z\x19mhsm/testing/v1;testingv1\xaa\x02\x0fMhsm.Testing.V1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1dmhsm/testing/v1/testing.proto\x12\x0fmhsm.testing.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"H\n\x05\x43lock\x12\'\n\x03now\x18\x01 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x16\n\x0eoffset_seconds\x18\x02 \x01(\x04\"\x11\n\x0fGetClockRequest\"9\n\x10GetClockResponse\x12%\n\x05\x63lock\x18\x01 \x01(\x0b\x32\x16.mhsm.testing.v1.Clock\":\n\x13\x41\x64vanceClockRequest\x12\x0f\n\x07seconds\x18\x01 \x01(\x04\x12\x12\n\nrequest_id\x18\x02 \x01(\t\"V\n\x14\x41\x64vanceClockResponse\x12%\n\x05\x63lock\x18\x01 \x01(\x0b\x32\x16.mhsm.testing.v1.Clock\x12\x17\n\x0fpending_actions\x18\x02 \x01(\r\":\n\x13SetRoleDelayRequest\x12\x0f\n\x07seconds\x18\x01 \x01(\x04\x12\x12\n\nrequest_id\x18\x02 \x01(\t\"\x16\n\x14SetRoleDelayResponse\"\xf7\x02\n\x05\x46\x61ult\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0e\n\x06status\x18\x02 \x01(\r\x12\x1b\n\x13retry_after_seconds\x18\x03 \x01(\r\x12\x12\n\nlatency_ms\x18\x04 \x01(\r\x12:\n\x10\x63onnection_reset\x18\x05 \x01(\x0e\x32 .mhsm.testing.v1.ConnectionReset\x12\x12\n\x05\x63ount\x18\x06 \x01(\rH\x00\x88\x01\x01\x12\x11\n\x04rate\x18\x07 \x01(\x01H\x01\x88\x01\x01\x12\x0c\n\x04seed\x18\x08 \x01(\x04\x12\x12\n\noperations\x18\t \x03(\t\x12\r\n\x05vault\x18\n \x01(\t\x12\x0f\n\x07matched\x18\x0b \x01(\x04\x12\x10\n\x08injected\x18\x0c \x01(\x04\x12\x10\n\x08\x66\x61ilover\x18\r \x01(\x08\x12\x0c\n\x04skip\x18\x0e \x01(\r\x12\x0c\n\x04name\x18\x0f \x01(\t\x12\x1b\n\x13response_latency_ms\x18\x10 \x01(\r\x12\x0c\n\x04hold\x18\x11 \x01(\tB\x08\n\x06_countB\x07\n\x05_rate\"L\n\x0f\x41\x64\x64\x46\x61ultRequest\x12%\n\x05\x66\x61ult\x18\x01 \x01(\x0b\x32\x16.mhsm.testing.v1.Fault\x12\x12\n\nrequest_id\x18\x02 \x01(\t\"9\n\x10\x41\x64\x64\x46\x61ultResponse\x12%\n\x05\x66\x61ult\x18\x01 \x01(\x0b\x32\x16.mhsm.testing.v1.Fault\"\x13\n\x11ListFaultsRequest\"<\n\x12ListFaultsResponse\x12&\n\x06\x66\x61ults\x18\x01 \x03(\x0b\x32\x16.mhsm.testing.v1.Fault\"@\n\x12\x43learFaultsRequest\x12\x0f\n\x02id\x18\x01 \x01(\x04H\x00\x88\x01\x01\x12\x12\n\nrequest_id\x18\x02 \x01(\tB\x05\n\x03_id\"=\n\x13\x43learFaultsResponse\x12&\n\x06\x66\x61ults\x18\x01 \x03(\x0b\x32\x16.mhsm.testing.v1.Fault\"H\n\x05Grant\x12\x14\n\x0cprincipal_id\x18\x01 \x01(\t\x12\x1a\n\x12role_definition_id\x18\x02 \x01(\t\x12\r\n\x05scope\x18\x03 \x01(\t\"\xa6\x01\n\x12SetBaselineRequest\x12\x0e\n\x06vaults\x18\x01 \x03(\t\x12\x0f\n\x07objects\x18\x02 \x03(\t\x12\x30\n\x10role_assignments\x18\x03 \x03(\x0b\x32\x16.mhsm.testing.v1.Grant\x12\x0f\n\x07replace\x18\x04 \x01(\x08\x12\x12\n\nrequest_id\x18\x05 \x01(\t\x12\x18\n\x10role_definitions\x18\x06 \x03(\t\"\x15\n\x13SetBaselineResponse\">\n\x0cResetRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x1a\n\x12\x66orget_request_ids\x18\x02 \x01(\x08\"*\n\rResetResponse\x12\x19\n\x11remaining_objects\x18\x01 \x01(\r*l\n\x0f\x43onnectionReset\x12 \n\x1c\x43ONNECTION_RESET_UNSPECIFIED\x10\x00\x12\x1b\n\x17\x43ONNECTION_RESET_BEFORE\x10\x01\x12\x1a\n\x16\x43ONNECTION_RESET_AFTER\x10\x02\x32\xbf\x05\n\x0eTestingService\x12O\n\x08GetClock\x12 .mhsm.testing.v1.GetClockRequest\x1a!.mhsm.testing.v1.GetClockResponse\x12[\n\x0c\x41\x64vanceClock\x12$.mhsm.testing.v1.AdvanceClockRequest\x1a%.mhsm.testing.v1.AdvanceClockResponse\x12O\n\x08\x41\x64\x64\x46\x61ult\x12 .mhsm.testing.v1.AddFaultRequest\x1a!.mhsm.testing.v1.AddFaultResponse\x12U\n\nListFaults\x12\".mhsm.testing.v1.ListFaultsRequest\x1a#.mhsm.testing.v1.ListFaultsResponse\x12X\n\x0b\x43learFaults\x12#.mhsm.testing.v1.ClearFaultsRequest\x1a$.mhsm.testing.v1.ClearFaultsResponse\x12[\n\x0cSetRoleDelay\x12$.mhsm.testing.v1.SetRoleDelayRequest\x1a%.mhsm.testing.v1.SetRoleDelayResponse\x12X\n\x0bSetBaseline\x12#.mhsm.testing.v1.SetBaselineRequest\x1a$.mhsm.testing.v1.SetBaselineResponse\x12\x46\n\x05Reset\x12\x1d.mhsm.testing.v1.ResetRequest\x1a\x1e.mhsm.testing.v1.ResetResponseBN\n\x0fmhsm.testing.v1B\x0cTestingProtoP\x01Z\x19mhsm/testing/v1;testingv1\xaa\x02\x0fMhsm.Testing.V1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -23,8 +23,8 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'mhsm.testing.v1.testing_pb2
 if _descriptor._USE_C_DESCRIPTORS == False:
   _globals['DESCRIPTOR']._options = None
   _globals['DESCRIPTOR']._serialized_options = b'\n\017mhsm.testing.v1B\014TestingProtoP\001Z\031mhsm/testing/v1;testingv1\252\002\017Mhsm.Testing.V1'
-  _globals['_CONNECTIONRESET']._serialized_start=1525
-  _globals['_CONNECTIONRESET']._serialized_end=1633
+  _globals['_CONNECTIONRESET']._serialized_start=1568
+  _globals['_CONNECTIONRESET']._serialized_end=1676
   _globals['_CLOCK']._serialized_start=83
   _globals['_CLOCK']._serialized_end=155
   _globals['_GETCLOCKREQUEST']._serialized_start=157
@@ -40,29 +40,29 @@ if _descriptor._USE_C_DESCRIPTORS == False:
   _globals['_SETROLEDELAYRESPONSE']._serialized_start=443
   _globals['_SETROLEDELAYRESPONSE']._serialized_end=465
   _globals['_FAULT']._serialized_start=468
-  _globals['_FAULT']._serialized_end=800
-  _globals['_ADDFAULTREQUEST']._serialized_start=802
-  _globals['_ADDFAULTREQUEST']._serialized_end=878
-  _globals['_ADDFAULTRESPONSE']._serialized_start=880
-  _globals['_ADDFAULTRESPONSE']._serialized_end=937
-  _globals['_LISTFAULTSREQUEST']._serialized_start=939
-  _globals['_LISTFAULTSREQUEST']._serialized_end=958
-  _globals['_LISTFAULTSRESPONSE']._serialized_start=960
-  _globals['_LISTFAULTSRESPONSE']._serialized_end=1020
-  _globals['_CLEARFAULTSREQUEST']._serialized_start=1022
-  _globals['_CLEARFAULTSREQUEST']._serialized_end=1086
-  _globals['_CLEARFAULTSRESPONSE']._serialized_start=1088
-  _globals['_CLEARFAULTSRESPONSE']._serialized_end=1149
-  _globals['_GRANT']._serialized_start=1151
-  _globals['_GRANT']._serialized_end=1223
-  _globals['_SETBASELINEREQUEST']._serialized_start=1226
-  _globals['_SETBASELINEREQUEST']._serialized_end=1392
-  _globals['_SETBASELINERESPONSE']._serialized_start=1394
-  _globals['_SETBASELINERESPONSE']._serialized_end=1415
-  _globals['_RESETREQUEST']._serialized_start=1417
-  _globals['_RESETREQUEST']._serialized_end=1479
-  _globals['_RESETRESPONSE']._serialized_start=1481
-  _globals['_RESETRESPONSE']._serialized_end=1523
-  _globals['_TESTINGSERVICE']._serialized_start=1636
-  _globals['_TESTINGSERVICE']._serialized_end=2339
+  _globals['_FAULT']._serialized_end=843
+  _globals['_ADDFAULTREQUEST']._serialized_start=845
+  _globals['_ADDFAULTREQUEST']._serialized_end=921
+  _globals['_ADDFAULTRESPONSE']._serialized_start=923
+  _globals['_ADDFAULTRESPONSE']._serialized_end=980
+  _globals['_LISTFAULTSREQUEST']._serialized_start=982
+  _globals['_LISTFAULTSREQUEST']._serialized_end=1001
+  _globals['_LISTFAULTSRESPONSE']._serialized_start=1003
+  _globals['_LISTFAULTSRESPONSE']._serialized_end=1063
+  _globals['_CLEARFAULTSREQUEST']._serialized_start=1065
+  _globals['_CLEARFAULTSREQUEST']._serialized_end=1129
+  _globals['_CLEARFAULTSRESPONSE']._serialized_start=1131
+  _globals['_CLEARFAULTSRESPONSE']._serialized_end=1192
+  _globals['_GRANT']._serialized_start=1194
+  _globals['_GRANT']._serialized_end=1266
+  _globals['_SETBASELINEREQUEST']._serialized_start=1269
+  _globals['_SETBASELINEREQUEST']._serialized_end=1435
+  _globals['_SETBASELINERESPONSE']._serialized_start=1437
+  _globals['_SETBASELINERESPONSE']._serialized_end=1458
+  _globals['_RESETREQUEST']._serialized_start=1460
+  _globals['_RESETREQUEST']._serialized_end=1522
+  _globals['_RESETRESPONSE']._serialized_start=1524
+  _globals['_RESETRESPONSE']._serialized_end=1566
+  _globals['_TESTINGSERVICE']._serialized_start=1679
+  _globals['_TESTINGSERVICE']._serialized_end=2382
 # @@protoc_insertion_point(module_scope)

@@ -233,6 +233,8 @@ class Fault(_message.Message):
     FAILOVER_FIELD_NUMBER: _builtins.int
     SKIP_FIELD_NUMBER: _builtins.int
     NAME_FIELD_NUMBER: _builtins.int
+    RESPONSE_LATENCY_MS_FIELD_NUMBER: _builtins.int
+    HOLD_FIELD_NUMBER: _builtins.int
     id: _builtins.int
     """Output only. Identifies the fault in the audit log; from 1."""
     status: _builtins.int
@@ -263,6 +265,13 @@ class Fault(_message.Message):
     """How many matching requests run normally first. With a count of 1, this selects one occurrence."""
     name: _builtins.str
     """If set, only requests for the key, secret or certificate with this name match. Case is ignored."""
+    response_latency_ms: _builtins.int
+    """Delay after the request has run, before its response is sent. It excludes a status and a connection reset."""
+    hold: _builtins.str
+    """Set by "mhsm fault hold --partition next-request" to the ID of its hold. The fault then matches requests,
+    and its latency lasts, only while that hold waits for a request. Requests of the client "administrator"
+    never match.
+    """
     @_builtins.property
     def operations(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Operations that match, by their names in the audit log or of their gRPC methods. If empty, all
@@ -287,10 +296,12 @@ class Fault(_message.Message):
         failover: _builtins.bool = ...,
         skip: _builtins.int = ...,
         name: _builtins.str = ...,
+        response_latency_ms: _builtins.int = ...,
+        hold: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_count", b"_count", "_rate", b"_rate", "count", b"count", "rate", b"rate"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_count", b"_count", "_rate", b"_rate", "connection_reset", b"connection_reset", "count", b"count", "failover", b"failover", "id", b"id", "injected", b"injected", "latency_ms", b"latency_ms", "matched", b"matched", "name", b"name", "operations", b"operations", "rate", b"rate", "retry_after_seconds", b"retry_after_seconds", "seed", b"seed", "skip", b"skip", "status", b"status", "vault", b"vault"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_count", b"_count", "_rate", b"_rate", "connection_reset", b"connection_reset", "count", b"count", "failover", b"failover", "hold", b"hold", "id", b"id", "injected", b"injected", "latency_ms", b"latency_ms", "matched", b"matched", "name", b"name", "operations", b"operations", "rate", b"rate", "response_latency_ms", b"response_latency_ms", "retry_after_seconds", b"retry_after_seconds", "seed", b"seed", "skip", b"skip", "status", b"status", "vault", b"vault"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__count: _TypeAlias = _typing.Literal["count"]  # noqa: Y015
     _WhichOneofArgType__count: _TypeAlias = _typing.Literal["_count", b"_count"]  # noqa: Y015
