@@ -503,6 +503,8 @@ FAULT_COUNT_MAX: Final = 1_000_000
 FAULT_SEED_MAX: Final = 2**64 - 1
 """The maximum values of an injected fault's latency, Retry-After header, count and seed."""
 
+NEXT_REQUEST_SECONDS_MAX: Final = 3_600
+"""How long a held fault waits for the next request."""
 CHAOS_PROGRAM_SECONDS: Final = 300
 """The time limit of one run of a program in a chaos test, and by default of a sweep's runs without faults."""
 SWEEP_CASES_DEFAULT: Final = 200
@@ -513,6 +515,10 @@ SWEEP_TIMEOUT_SECONDS_MAX: Final = 86_400
 """A sweep's cases, the equal requests that are not yet a loop, and the requests and duration of one run."""
 SWEEP_OUTAGE_ATTEMPTS_MAX: Final = 1000
 """An outage ends after this many attempts, so that retries without a pause do not fill the audit log."""
+SWEEP_DEADLINE_SECONDS_MAX: Final = 35
+"""A caller that still waits for a response after this time has no useful deadline. 30 s is a common one."""
+SWEEP_CAUSED_REQUESTS_MAX: Final = 5
+"""How many of the requests that one fault causes get a second fault."""
 SWEEP_OUTPUT_BYTES_MAX: Final = 16 * 1024 * 1024
 """How much of each of a run's two output streams is compared and passed to ``--check``."""
 PROBE_SECONDS_DEFAULT: Final = 30

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, Self
 from hsm_pool import limits
 from hsm_pool.client import tokens
 from hsm_pool.client.azure import azure_environment
+from hsm_pool.client.builders.testing_calls import FaultFields
 from hsm_pool.client.command_failures import ETCD_UNUSABLE, error_lines, reason_in
 from hsm_pool.client.connection import Connection, NoConnection, RestConnection, load_connection
 from hsm_pool.client.pool import Pool
@@ -277,6 +278,7 @@ class ProxiedManagedHSM(ManagedHSM):
 class _HoldArguments:
     fault: str
     partitions: Sequence[int | str]
+    filters: FaultFields
     wait_for_lease_end: bool
     fail_on_miss: bool
 
@@ -290,7 +292,7 @@ class Chaos:
         note: Callable[[str], None] = print,
         *,
         fail_on_miss: bool = False,
-        test_began: str = "",
+        test_began: str = "",  # noqa: ARG002 - has no effect, but 1.8 accepted it
     ) -> None:
         from hsm_pool.tools.harness.local_pool import LocalPool
 
@@ -298,7 +300,6 @@ class Chaos:
         self._stopped: list[tuple[int, int]] = []
         self._note = note
         self._fail_on_miss = fail_on_miss
-        self._test_began = test_began
         self._unentered: list[_HoldArguments] = []
 
     def hold(
@@ -308,18 +309,28 @@ class Chaos:
         *,
         wait_for_lease_end: bool = False,
         fail_on_miss: bool | None = None,
+        operations: str | Sequence[str] = (),
+        vault: str = "",
+        name: str = "",
+        skip: int = 0,
     ) -> AbstractContextManager[tuple[int, ...]]:
         """Keep a fault in effect while the ``with`` block runs. Blocks can be nested.
 
         The block begins when the effect is observed, and gets the affected partitions, such as that of the
-        store's leader. Its end waits for everything that the remaining faults do not keep down.
+        store's leader. With ``"next-request"``, it begins before the fault, and gets an empty tuple. Its end
+        waits for everything that the remaining faults do not keep down.
 
         Args:
             fault: A kill, pause or drain fault of ``mhsm chaos --list``, or ``isolate-partition``.
-            partition: The partition to affect, or two for ``kill-two-partitions``. ``"last-used"`` selects
-                the one that served the most recent request of a client. By default, the first.
+            partition: The partition to affect, or two for ``kill-two-partitions``. ``"next-request"`` selects
+                the one that receives the next request of a client, while that request is in flight.
+                ``"last-used"`` selects the one that served the most recent request. By default, the first.
             wait_for_lease_end: Begin the block only when the isolated partition has stopped serving.
             fail_on_miss: Whether a miss fails the test. By default, ``--mhsm-fail-on-miss`` decides.
+            operations: With ``"next-request"``, the operations to wait for, as in ``Pool.add_fault``.
+            vault: With ``"next-request"``, wait only for a request to this vault.
+            name: With ``"next-request"``, wait only for a request for this key, secret or certificate.
+            skip: With ``"next-request"``, the number of matching requests that run normally first.
 
         Raises:
             ValueError: An argument is invalid. The block raises the other errors.
@@ -336,17 +347,20 @@ class Chaos:
             partitions = (partition,)
         found = find_holdable(fault)
         holds.check_partitions(found, partitions)
+        filters = FaultFields(operations=operations, vault=vault, name=name, skip=skip)
+        holds.check_filters(partitions, filters)
         if wait_for_lease_end:
             holds.check_lease_wait(found)
         if fail_on_miss is None:
             fail_on_miss = self._fail_on_miss
-        arguments = _HoldArguments(fault, partitions, wait_for_lease_end, fail_on_miss)
+        arguments = _HoldArguments(fault, partitions, filters, wait_for_lease_end, fail_on_miss)
         self._unentered.append(arguments)
         return self._hold(arguments)
 
     @contextmanager
     def _hold(self, arguments: _HoldArguments) -> Iterator[tuple[int, ...]]:
         from hsm_pool.tools.chaos import misses
+        from hsm_pool.tools.chaos.faults import holds
         from hsm_pool.tools.chaos.holding import holding
         from hsm_pool.tools.chaos.under_test import PoolUnderTest
 
@@ -355,10 +369,19 @@ class Chaos:
         held = None
         try:
             with holding(
-                pool, arguments.fault, arguments.partitions, wait_for_lease_end=arguments.wait_for_lease_end
+                pool,
+                arguments.fault,
+                arguments.partitions,
+                arguments.filters,
+                wait_for_lease_end=arguments.wait_for_lease_end,
             ) as held:
-                yield held.nodes
-                miss = misses.find(pool, held, self._test_began)
+                try:
+                    yield held.nodes
+                finally:
+                    final = holds.settled(pool, held)
+                    if final.request:
+                        self._note(f"chaos: {final.request} met {final}")
+                miss = misses.find(pool, final)
         except Exception:
             if held:
                 with suppress(TimeoutError, NoConnection):  # do not hide the test's own error

@@ -79,8 +79,6 @@ class Session:
     def __init__(self, create_credential: Callable[..., Any] = azure_credential) -> None:
         self._create_credential = create_credential
         self._stack = ExitStack()
-        self._collected_at = ""
-        """When the previous test ended, or the pool was reset."""
         self.findings: list[findings.Finding] = []
         self.notes: list[str] = []
         self.access_reports: list[Any] = []
@@ -174,7 +172,6 @@ class Session:
 
     def collect(self, test: str) -> None:
         """Record the compatibility findings since the previous call under the name of a test."""
-        self._collected_at = real_clock.timestamp()
         try:
             self.findings += findings.take(self._pool.administrator, test)
         except MHSMError as error:  # the test may have broken the pool on purpose
@@ -207,12 +204,7 @@ class Session:
 
     def chaos(self, test: str, *, fail_on_miss: bool = False) -> Chaos:
         # The notes go to the summary, because pytest hides the output of a test that passes.
-        return Chaos(
-            self._pool,
-            lambda line: self.notes.append(f"{test}: {line}"),
-            fail_on_miss=fail_on_miss,
-            test_began=self._collected_at,
-        )
+        return Chaos(self._pool, lambda line: self.notes.append(f"{test}: {line}"), fail_on_miss=fail_on_miss)
 
     # These need no pool, so pytest-xdist's controller can use them for the results of its workers.
     summarize_findings = staticmethod(findings.summary)

@@ -86,7 +86,7 @@ def test_the_release_can_fail_after_a_miss(testing_pool, chaos):
     assert testing_pool.all_serve()
     run(directory, "fault hold kill-partition --partition 0")
     sign_at(testing_pool, 2)
-    assert "miss" not in run(directory, release)["released"][0]
+    assert run(directory, release)["released"][0]["miss"] == "NOT_CHECKED"
     run(directory, "fault hold pause-agent")
     testing_pool.send_signal(0, "node_agent", signal.SIGCONT)
     assert run(directory, release, 1)["error"]["reason"] == "FAULT_ENDED_EARLY"

@@ -12,6 +12,7 @@ import click
 from hsm_pool.cli.common.exit_codes import LOCKED, UNREACHABLE, Failure, fail
 from hsm_pool.cli.common.options import directory_options
 from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.request_filters import request_filters
 from hsm_pool.common import held_faults
 from hsm_pool.common.held_faults import Hold
 from hsm_pool.limits import PARTITIONS, START_SECONDS_MAX
@@ -24,11 +25,11 @@ def _parse_partitions(
 ) -> tuple[int | str, ...]:
     try:
         return tuple(
-            value if value == "last-used" else _PARTITION.convert(value, parameter, context)
+            value if value in {"next-request", "last-used"} else _PARTITION.convert(value, parameter, context)
             for value in values
         )
     except click.BadParameter:
-        raise click.BadParameter("it must be 0, 1, 2 or last-used") from None
+        raise click.BadParameter("it must be 0, 1, 2, next-request or last-used") from None
 
 
 @click.command()
@@ -37,11 +38,13 @@ def _parse_partitions(
     "--partition",
     "partitions",
     callback=_parse_partitions,
-    metavar="N|last-used",
+    metavar="N|next-request|last-used",
     multiple=True,
-    help="Partition to affect; twice for kill-two-partitions. last-used is the one that served the most "
-    "recent request of a client. By default, the first on this machine.",
+    help="Partition to affect; twice for kill-two-partitions. next-request is the one that receives the next "
+    "request of a client, while that request is in flight. last-used is the one that served the most recent "
+    "request. By default, the first on this machine.",
 )
+@request_filters
 @click.option(
     "--wait-for-lease-end",
     is_flag=True,
@@ -49,26 +52,42 @@ def _parse_partitions(
 )
 @directory_options
 def hold(
-    fault: str, partitions: tuple[int | str, ...], wait_for_lease_end: bool, data_dir: Path, as_json: bool
+    fault: str,
+    partitions: tuple[int | str, ...],
+    operations: tuple[str, ...],
+    vault: str,
+    name: str,
+    skip: int,
+    wait_for_lease_end: bool,
+    data_dir: Path,
+    as_json: bool,
 ) -> None:
     """Keep a process dead or paused, or a partition drained or isolated.
 
     FAULT is a kill, pause or drain fault of "mhsm chaos --list", or isolate-partition, which needs a pool
     created with --testing. The command returns when it has observed the effect. The fault lasts until
     "mhsm fault release" or "mhsm down", and "mhsm status" shows it.
+
+    With --partition next-request, which needs --testing too, the command returns at once, and the fault
+    begins with the next request. --operation, --vault, --name and --skip select that request.
     """
+    from hsm_pool.client.builders.testing_calls import FaultFields
+    from hsm_pool.tools.chaos import holding
     from hsm_pool.tools.chaos.faults import find_holdable, holds
     from hsm_pool.tools.chaos.under_test import PoolUnderTest
 
+    filters = FaultFields(operations=operations, vault=vault, name=name, skip=skip)
     with _usage_errors():
         found = find_holdable(fault)
         holds.check_partitions(found, partitions)
+        holds.check_filters(partitions, filters)
         if wait_for_lease_end:
             holds.check_lease_wait(found)
     pool = PoolUnderTest(data_dir.absolute())
     with _pool_errors():
         held = holds.prepare(pool, found, partitions)
-        holds.begin(pool, held, wait_for_lease_end=wait_for_lease_end)
+        with _usage_errors():
+            holding.begin(pool, held, filters, wait_for_lease_end=wait_for_lease_end)
     report(_document(held), as_json=as_json, text=f"holding {held}", next_steps="mhsm fault release")
 
 
@@ -95,9 +114,9 @@ def release(
 ) -> None:
     """Release all faults that are held on this machine, or those named FAULT.
 
-    The command reports a fault that the clients missed, because they sent no request or used another
-    partition. It then waits for everything that the remaining faults do not keep down. If none remains and
-    the pool does not recover, the command says what it needs, and exits with 3 if it is locked or not
+    The command names the request that met a fault at next-request, and reports each fault that the clients
+    may have missed. It then waits for everything that the remaining faults do not keep down. If none remains
+    and the pool does not recover, the command says what it needs, and exits with 3 if it is locked or not
     activated, and otherwise with 5.
     """
     from hsm_pool.client.connection import load_running
@@ -114,15 +133,19 @@ def release(
             find_holdable(fault)
     pool = PoolUnderTest(data_dir.absolute())
     with _pool_errors():
-        selected = filter(is_selected, held_faults.read(pool.directory))
-        missed = {each: miss for each in selected if (miss := misses.find(pool, each))}
+        selected = [
+            holds.settled(pool, each) for each in held_faults.read(pool.directory) if is_selected(each)
+        ]
+        missed = {each.id: miss for each in selected if (miss := misses.find(pool, each))}
         lasted = holds.end(pool, is_selected)
         if not any(entry.is_here for entry in load_running(pool.directory).partitions):
             fail("a fault must be released on the machine that holds it", "mhsm status")
         remaining = held_faults.read(pool.directory)
         lines = [f"released {each}{'' if lasted[each] else ', which had ended early'}" for each in lasted]
         outcome = "; ".join(lines) or "no fault was released"
-        lines = [*(lines or [outcome]), *(miss.message for miss in missed.values())]
+        lines = lines or [outcome]
+        lines += (f"{each.request} met {each}" for each in selected if each.request)
+        lines += (miss.message for miss in missed.values())
         if timeout and not remaining:
             _await_recovery(pool.directory, timeout, outcome)
             lines.append("the pool is healthy")
@@ -135,9 +158,9 @@ def release(
         lines.append("--fail-on-miss requires a fault to release")
     if fail_on_miss and (not lasted or any(miss.is_shown for miss in missed.values())):
         raise Failure("; ".join(lines), reason="FAULT_MISSED", definite=not lasted)
-    released = {each: _document(each) | {"ended_early": not lasted[each]} for each in lasted}
-    for each in missed.keys() & released.keys():
-        released[each]["miss"] = missed[each].kind
+    released = {each.id: _document(each) | {"ended_early": not lasted[each]} for each in lasted}
+    for hold_id in missed.keys() & released.keys():
+        released[hold_id]["miss"] = missed[hold_id].kind
     document = {"released": list(released.values()), "held": [_document(each) for each in remaining]}
     report(document, as_json=as_json, text=lines)
 
@@ -187,4 +210,7 @@ def _pool_errors() -> Iterator[None]:
 
 
 def _document(held: Hold) -> dict[str, Any]:
-    return {"fault": held.fault, "partitions": list(held.nodes)}
+    document: dict[str, Any] = {"fault": held.fault, "partitions": list(held.nodes)}
+    if held.is_at_request:
+        document["request"] = held.request or None
+    return document

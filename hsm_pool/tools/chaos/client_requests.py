@@ -32,6 +32,8 @@ class Request(NamedTuple):
     """The identity and the User-Agent, because a record does not identify its connection."""
     is_rest: bool
     is_write: bool
+    was_unavailable: bool = False
+    """Whether the partition responded that it could not serve the request."""
 
 
 def is_request(record: AuditRecord) -> bool:
@@ -58,7 +60,14 @@ def _read_log(partition: PartitionConnection, since: str) -> Iterator[Request]:
         if is_request(record) and record.principal != ADMINISTRATOR:
             client = record.identity, record.user_agent
             is_write = record.traits.effect is not Effect.NONE
-            yield Request(record.time, record.partition, client, is_rest=bool(record.uri), is_write=is_write)
+            yield Request(
+                record.time,
+                record.partition,
+                client,
+                is_rest=bool(record.uri),
+                is_write=is_write,
+                was_unavailable=record.code == "UNAVAILABLE" and "injectedFault" not in record.properties,
+            )
             earlier += is_earlier
         if earlier == _EARLIER_REQUESTS or (count >= AUDIT_SCAN_RECORDS_MAX and is_earlier):
             return

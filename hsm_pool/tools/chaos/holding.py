@@ -11,8 +11,10 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
+from hsm_pool.client.builders.testing_calls import FaultFields
 from hsm_pool.common.held_faults import Hold
 from hsm_pool.common.process import interpreter
+from hsm_pool.tools.chaos import next_request
 from hsm_pool.tools.chaos.faults import find_holdable, holds
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
 
@@ -23,21 +25,37 @@ _UNLESS_DISMISSED: Final = 'read -r line || exec "$@"'
 _watcher_pipes: set[int] = set()
 
 
+def begin(pool: PoolUnderTest, hold: Hold, filters: FaultFields, *, wait_for_lease_end: bool) -> None:
+    """Apply a prepared hold now, or arm it for the next request that matches ``filters``."""
+    if hold.awaits_request:
+        next_request.arm(pool, hold, filters)
+    else:
+        holds.begin(pool, hold, wait_for_lease_end=wait_for_lease_end)
+
+
 @contextmanager
 def holding(
-    pool: PoolUnderTest, name: str, partitions: Sequence[int | str], *, wait_for_lease_end: bool = False
+    pool: PoolUnderTest,
+    name: str,
+    partitions: Sequence[int | str],
+    filters: FaultFields | None = None,
+    *,
+    wait_for_lease_end: bool = False,
 ) -> Iterator[Hold]:
     """See ``managed_hsm_chaos.hold``. This does not wait for the pool to recover."""
     hold = holds.prepare(pool, find_holdable(name), partitions)
     holder = f"{_RUN}-{os.getpid()}-"
     hold = hold._replace(id=holder + hold.id)
     with _released_after_kill(pool, holder):
-        holds.begin(pool, hold, wait_for_lease_end=wait_for_lease_end)
+        begin(pool, hold, filters or {}, wait_for_lease_end=wait_for_lease_end)
         try:
             yield hold
         finally:
-            lasted = holds.end(pool, lambda each: each == hold)
-    if not lasted.get(hold):
+            lasted = holds.end(pool, lambda each: each.id == hold.id)
+    for released in lasted:
+        if released.problem and not released.parts:
+            raise holds.HoldFailed(f"no request met {released}, because {released.problem}")
+    if not any(lasted.values()):
         raise AssertionError(f"{hold} ended before its block did")
 
 

@@ -46,6 +46,35 @@ def newest_first(partition: PartitionConnection) -> Iterator[AuditRecord]:
         yield from filter(None, map(AuditRecord.parse_or_none, reversed(lines)))
 
 
+class Tail:
+    """Follows a log as it grows, from the start of its newest file. Raises OSError if that is unreadable."""
+
+    def __init__(self, partition: PartitionConnection) -> None:
+        self._directory = _directory(partition)
+        self._first = files.first_in_name(files.list_files(self._directory, files.RECORDS)[-1])
+        """The index in the name of the file that is being read."""
+        self._position = 0
+        """The position in that file of the last record that was returned."""
+
+    def containing(self, text: str) -> list[AuditRecord]:
+        """Return the new records that contain ``text``. The others are not parsed, to keep up with a load."""
+        wanted = text.encode()
+        return list(filter(None, (AuditRecord.parse_or_none(line) for line in self._new() if wanted in line)))
+
+    def _new(self) -> Iterator[bytes]:
+        for path in files.list_files(self._directory, files.RECORDS):
+            first = files.first_in_name(path)
+            if first < self._first:
+                continue
+            if first > self._first:
+                self._first = first
+                self._position = 0
+            for position, line in framing.read_records(path, self._position):
+                if position > self._position:
+                    self._position = position
+                    yield line
+
+
 def _directory(partition: PartitionConnection) -> Path:
     if not partition.is_here:
         raise LogUnavailable(f"the audit log of partition {partition.index} is on another machine")

@@ -1,7 +1,7 @@
-"""Decides from the audit logs whether the clients missed a held fault.
+"""Decides whether anything shows that the clients met a held fault.
 
-A request to a dead or paused partition leaves no record. The logs can therefore show a miss, but they cannot
-prove that a client met the fault.
+A request to a dead or paused partition leaves no record. Only a hold at the next request can therefore show
+that a client met such a fault.
 """
 
 from __future__ import annotations
@@ -35,53 +35,73 @@ class Miss(NamedTuple):
 
     @property
     def is_shown(self) -> bool:
-        """Whether the logs show the miss. Otherwise it is only possible."""
+        """Whether the miss fails a test that asks for that."""
         return self.kind is not Kind.NOT_CHECKED
 
 
-def find(pool: PoolUnderTest, hold: Hold, test_began: str = "") -> Miss | None:
-    """Call this before the release, so that later requests do not count."""
-    since = holds.start_time(hold)
-    if not since:  # release 1.7 began it
+def find(pool: PoolUnderTest, hold: Hold) -> Miss | None:
+    """Call this before the release, so that later requests do not count. ``hold`` must be settled."""
+    if hold.request:
         return None
+    if not hold.parts:
+        return Miss(
+            Kind.NO_REQUEST, f"missed: no request met {hold}, because {hold.problem or 'none matched'}"
+        )
+    since = holds.start_time(hold)
+    if hold.problem or not since:
+        return _not_checked(hold, hold.problem or "an older release began it")
     try:
         own, *others = (client_requests.read(region.connection, since) for region in pool.regions())
     except (OSError, NoConnection) as error:
-        return Miss(Kind.NOT_CHECKED, f"not checked: whether a request met {hold}, because {error}")
-    if any(request.time >= since for requests in others for request in requests):
-        return None  # a client may have failed over to the other region
-    return judge(hold, since, own, test_began=test_began, has_other_region=bool(others))
+        return _not_checked(hold, str(error))
+    miss = judge(hold, since, own, has_other_region=bool(others))
+    if miss and any(request.time >= since for requests in others for request in requests):
+        return _not_checked(hold, "the clients may have used only the other region")
+    return miss
 
 
 def judge(
-    hold: Hold,
-    since: str,
-    requests: Sequence[Request],
-    *,
-    test_began: str = "",
-    has_other_region: bool = False,
+    hold: Hold, since: str, requests: Sequence[Request], *, has_other_region: bool = False
 ) -> Miss | None:
     """``requests`` are in order, and include the last ones before the hold began at ``since``."""
     held = {node for node, part in affected_processes(hold) if part == "partition"}
+    if hold.action is Action.KILL_POOL or (len(held) == len(PARTITIONS) and not has_other_region):
+        return None  # nothing could have recorded a request, and none could have avoided the fault
+    advice = ""
+    if len(held) == 1:
+        advice = f"; to make sure that one does, hold it at {holds.NEXT_REQUEST}"
     before = [request for request in requests if request.time < since]
     during = requests[len(before) :]
     if not during:
-        if hold.action is Action.KILL_POOL or (len(held) == len(PARTITIONS) and not has_other_region):
-            return None  # nothing could have recorded a request, and none could have avoided the fault
         message = f"missed: no request was served during {hold}"
         if held and hold.action in {Action.KILL, Action.PAUSE}:
             message += "; either none was sent, or all went to a partition that could not record them"
         return Miss(Kind.NO_REQUEST, message)
-    if not held or _may_have_used(held, [each for each in before if each.time >= test_began], during):
+    if "token_issuer" in hold.parts:
+        return _not_checked(hold, "the audit logs do not show whether a client needed the cloud process")
+    if not held:
+        return None  # clients do not connect to these processes, so they cannot avoid them
+    # A request that a dead or paused partition recorded came before the fault took effect.
+    if hold.action in {Action.DRAIN, Action.ISOLATE} and any(
+        request.partition in held and request.was_unavailable for request in during
+    ):
         return None
     if _may_have_used(held, before, during):
-        reason = "only the requests of an earlier test show a client at that partition"
-        return Miss(Kind.NOT_CHECKED, f"not checked: whether a request met {hold}, because {reason}")
+        return _not_checked(hold, f"the audit logs do not show a request that it affected{advice}")
     served = " and ".join(map(str, sorted({request.partition for request in during})))
-    return Miss(Kind.OTHER_PARTITION, f"missed: the clients were using partition {served} during {hold}")
+    return Miss(
+        Kind.OTHER_PARTITION,
+        f"possibly missed: the clients were using partition {served} during {hold}, "
+        f"and nothing shows that a request met the fault{advice}",
+    )
+
+
+def _not_checked(hold: Hold, reason: str) -> Miss:
+    return Miss(Kind.NOT_CHECKED, f"not checked: whether a request met {hold}, because {reason}")
 
 
 def _may_have_used(held: Collection[int], before: Sequence[Request], during: Sequence[Request]) -> bool:
+    """Decide only whether a possible miss fails a test. Neither result shows that a request met the fault."""
     if before and before[-1].partition in held:
         return True
     previous = {_route(request): request.partition for request in before}

@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Final
 
 from hsm_pool.client import real_clock
+from hsm_pool.client.builders.testing_calls import FaultFields
 from hsm_pool.client.connection import Connection, load_running
 from hsm_pool.client.waiting import attempts, wait_until
 from hsm_pool.common import held_faults
 from hsm_pool.common.files.file_locks import try_lock
 from hsm_pool.common.held_faults import Action, Hold
 from hsm_pool.data_directory import node_settings
+from hsm_pool.errors import MHSMError
 from hsm_pool.tools.chaos import client_requests
 from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault, Scope, not_injected
 from hsm_pool.tools.chaos.faults.hold_actions import action_of, affected_processes
@@ -22,12 +24,16 @@ from hsm_pool.tools.harness.local_pool import PARTITIONS
 
 LAST_USED: Final = "last-used"
 """Selects the partition that served the most recent request of a client."""
+NEXT_REQUEST: Final = "next-request"
+"""Selects the partition that receives the next request of a client, while that request is in flight."""
 _TIME_SEPARATOR: Final = "@"
 """The time is a part of a hold's id, because processes of release 1.7 ignore a list with any new field."""
 _READY_SECONDS: Final = 15.0
 """How long a target may take to recover from an earlier fault."""
 _EFFECT_SECONDS: Final = 15.0
 _LOCK_SECONDS: Final = 120.0
+_CLEAR_SECONDS: Final = 10.0
+_OLDER_RELEASE: Final = "an older release started this pool; restart it with mhsm down and mhsm up"
 _ON_PROCESSES: Final = frozenset({Action.KILL, Action.PAUSE, Action.STOP_REGION})
 
 
@@ -44,13 +50,21 @@ def check_partitions(fault: Fault, partitions: Sequence[int | str]) -> None:
     assert fault.scope
     count = fault.scope.selectable_nodes
     for index in partitions:
-        if index != LAST_USED and (type(index) is not int or index not in PARTITIONS):
-            raise ValueError(f"partition must be 0, 1 or 2, or {LAST_USED!r}, got {index!r}")
+        if index not in (LAST_USED, NEXT_REQUEST) and (type(index) is not int or index not in PARTITIONS):
+            raise ValueError(f"partition must be 0, 1, 2, {NEXT_REQUEST!r} or {LAST_USED!r}, got {index!r}")
     if partitions and not len(partitions) == len(set(partitions)) == count:
         expected = ("no partition", "one partition", "two different partitions")[count]
         raise ValueError(f"{fault.name} takes {expected}")
-    if LAST_USED in partitions and count > 1:
-        raise ValueError(f"{fault.name} takes two partition numbers, and not {LAST_USED}")
+    for index in partitions:
+        if isinstance(index, str) and count > 1:
+            raise ValueError(f"{fault.name} takes two partition numbers, and not {index}")
+
+
+def check_filters(partitions: Sequence[int | str], filters: FaultFields) -> None:
+    if any(filters.values()) and NEXT_REQUEST not in partitions:
+        raise ValueError(
+            f"only a hold at {NEXT_REQUEST} can select a request by operation, vault, name or skip"
+        )
 
 
 def check_lease_wait(fault: Fault) -> None:
@@ -75,7 +89,7 @@ def prepare(pool: PoolUnderTest, fault: Fault, partitions: Sequence[int | str]) 
         raise HoldFailed(f"{fault.name} must be held on one of the pool's machines, with its data directory")
     pool.supervisor()  # the recorded process ids must be those of this PID namespace
     if not connection.can_hold_faults:
-        raise HoldFailed("an older release started this pool; restart it with mhsm down and mhsm up")
+        raise HoldFailed(_OLDER_RELEASE)
     if why := scope.missing(pool):
         raise HoldFailed(f"{fault.name} cannot be held here: {why}")
     parts = scope.parts
@@ -84,6 +98,10 @@ def prepare(pool: PoolUnderTest, fault: Fault, partitions: Sequence[int | str]) 
     if not parts:
         raise HoldFailed(f"{fault.name} cannot be held here: the pool uses an external etcd cluster")
     now = real_clock.timestamp()
+    hold_id = f"{secrets.token_hex(8)}{_TIME_SEPARATOR}{now}"
+    if NEXT_REQUEST in partitions:
+        _check_next_request(pool, connection)
+        return Hold(hold_id, fault.name, scope.action, (), (), awaits_request=True)
     chosen = [_last_used(connection, now) if each == LAST_USED else int(each) for each in partitions]
     nodes = tuple(sorted(chosen or _default_nodes(pool, scope, local)))
     machines = set(nodes)
@@ -91,12 +109,21 @@ def prepare(pool: PoolUnderTest, fault: Fault, partitions: Sequence[int | str]) 
         machines = {0}
     elif scope.action is Action.KILL_POOL:
         machines = set(PARTITIONS)
-    hold = Hold(f"{secrets.token_hex(8)}{_TIME_SEPARATOR}{now}", fault.name, scope.action, nodes, parts)
+    hold = Hold(hold_id, fault.name, scope.action, nodes, parts)
     if machines <= set(local):
         return hold
     if len(machines) > 1:
         raise HoldFailed(f"{fault.name} affects several machines; hold a fault on each of them instead")
     raise HoldFailed(f"{hold} must be held on machine {min(machines)}, with its data directory")
+
+
+def _check_next_request(pool: PoolUnderTest, connection: Connection) -> None:
+    if not pool.has_all_nodes():
+        raise HoldFailed(f"{NEXT_REQUEST} needs a pool on one machine; give the partition's number instead")
+    if not all(settings.testing for settings in node_settings.partitions(pool.directory)):
+        raise HoldFailed(f"{NEXT_REQUEST} needs a pool that was created with --testing")
+    if not connection.can_await_requests:
+        raise HoldFailed(_OLDER_RELEASE)
 
 
 def _last_used(connection: Connection, now: str) -> int:
@@ -131,29 +158,50 @@ def conflict(first: Hold, second: Hold) -> bool:
 
 def begin(pool: PoolUnderTest, hold: Hold, *, wait_for_lease_end: bool = False) -> None:
     """Apply a fault, and wait for its effect. After HoldFailed or an interruption, the fault is undone."""
+    with locked(pool):
+        apply(pool, hold, wait_for_lease_end=wait_for_lease_end)
+
+
+def apply(pool: PoolUnderTest, hold: Hold, *, wait_for_lease_end: bool = False) -> None:
+    """Do what :func:`begin` does, for a caller that has the lock."""
     action = action_of(pool, hold)
-    with _locked(pool):
-        others = held_faults.read(pool.directory)
-        for other in others:
-            if conflict(hold, other):
-                raise HoldFailed(f"{other} is already held; release it first", "FAULT_HELD")
-        if not wait_until(action.is_ready, _READY_SECONDS):
-            raise HoldFailed(f"{hold} cannot be held now: {action.requirement}")
-        is_observed = False
-        problem = "no effect was observed"
-        try:
-            held_faults.write(pool.directory, [*others, hold])
-            action.apply()
-            is_observed = wait_until(action.is_observed, _EFFECT_SECONDS) and (
-                not wait_for_lease_end or wait_until(lambda: _has_no_lease(pool, hold), _EFFECT_SECONDS)
-            )
-        except RuntimeError as error:
-            problem = str(error)
-        finally:
-            if not is_observed:
-                _end(pool, hold)
+    check_conflicts(pool, hold)
+    if not wait_until(action.is_ready, _READY_SECONDS):
+        raise HoldFailed(f"{hold} cannot be held now: {action.requirement}")
+    is_observed = False
+    problem = "no effect was observed"
+    try:
+        save(pool, hold)
+        action.apply()
+        is_observed = wait_until(action.is_observed, _EFFECT_SECONDS) and (
+            not wait_for_lease_end or await_lease_end(pool, hold)
+        )
+    except RuntimeError as error:
+        problem = str(error)
+    finally:
         if not is_observed:
-            raise HoldFailed(f"{hold} was not held: {problem}")
+            _end(pool, hold)
+    if not is_observed:
+        raise HoldFailed(f"{hold} was not held: {problem}")
+
+
+def check_conflicts(pool: PoolUnderTest, hold: Hold) -> None:
+    for other in _others(pool, hold):
+        if conflict(hold, other):
+            raise HoldFailed(f"{other} is already held; release it first", "FAULT_HELD")
+
+
+def save(pool: PoolUnderTest, hold: Hold) -> None:
+    """List a hold, or replace its entry. The caller must have the lock."""
+    held_faults.write(pool.directory, [*_others(pool, hold), hold])
+
+
+def _others(pool: PoolUnderTest, hold: Hold) -> list[Hold]:
+    return [each for each in held_faults.read(pool.directory) if each.id != hold.id]
+
+
+def await_lease_end(pool: PoolUnderTest, hold: Hold) -> bool:
+    return wait_until(lambda: _has_no_lease(pool, hold), _EFFECT_SECONDS)
 
 
 def _has_no_lease(pool: PoolUnderTest, hold: Hold) -> bool:
@@ -161,11 +209,21 @@ def _has_no_lease(pool: PoolUnderTest, hold: Hold) -> bool:
     return bool(status and not status.fresh)
 
 
+def settled(pool: PoolUnderTest, hold: Hold) -> Hold:
+    """Return the latest state of a hold at the next request, whose fault may be taking effect right now."""
+    if not hold.awaits_request:
+        return hold
+    with locked(pool):
+        return next((each for each in held_faults.read(pool.directory) if each.id == hold.id), hold)
+
+
 def lasts(pool: PoolUnderTest, hold: Hold) -> bool:
     if hold not in held_faults.read(pool.directory):
         return False
     if pool.supervisor() is None:
         return hold.action is Action.KILL_POOL
+    if not hold.parts:
+        return hold.awaits_request
     return action_of(pool, hold).lasts()
 
 
@@ -177,24 +235,37 @@ def end(pool: PoolUnderTest, is_selected: Callable[[Hold], bool] = lambda _: Tru
     """
     if not held_faults.read(pool.directory):
         return {}
-    with _locked(pool):
+    with locked(pool):
         selected = filter(is_selected, held_faults.read(pool.directory))
         lasted = {hold: lasts(pool, hold) for hold in selected}
         for hold in sorted(lasted, key=lambda each: list(Action).index(each.action)):
             _end(pool, hold)
-        return lasted
+    if any(hold.is_at_request for hold in lasted) and pool.supervisor():
+        _remove_delays(pool)
+    return lasted
 
 
 def _end(pool: PoolUnderTest, hold: Hold) -> None:
     try:
-        if pool.supervisor() or hold.action is Action.KILL_POOL:
+        if hold.parts and (pool.supervisor() or hold.action is Action.KILL_POOL):
             action_of(pool, hold).undo()
         elif hold.survives_restart:
             raise RuntimeError("the pool is not running")
     except RuntimeError as error:
         cause = str(error).partition("\n")[0]
         raise HoldFailed(f"{hold} is still held: {cause}", "FAULT_HELD") from None
-    held_faults.write(pool.directory, [each for each in held_faults.read(pool.directory) if each != hold])
+    held_faults.write(pool.directory, _others(pool, hold))
+
+
+def _remove_delays(pool: PoolUnderTest) -> None:
+    """Remove the injected faults of all holds that have ended.
+
+    They no longer match a request, so it does no harm if another held fault prevents this write.
+    """
+    with suppress(MHSMError), pool.client("administrator", timeout_seconds=_CLEAR_SECONDS) as client:
+        for fault in client.list_faults():
+            if fault.hold and fault.hold not in held_faults.awaiting_request(pool.directory):
+                client.clear_faults(fault.id)
 
 
 def inject(pool: PoolUnderTest, fault: Fault, partition: int) -> ActiveFault:
@@ -212,7 +283,7 @@ def inject(pool: PoolUnderTest, fault: Fault, partition: int) -> ActiveFault:
 
 
 @contextmanager
-def _locked(pool: PoolUnderTest) -> Iterator[None]:
+def locked(pool: PoolUnderTest) -> Iterator[None]:
     for _ in attempts(_LOCK_SECONDS):
         with try_lock((pool.directory / held_faults.FILE).parent) as descriptor:
             if descriptor is not None:

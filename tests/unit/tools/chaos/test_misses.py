@@ -16,7 +16,7 @@ from hsm_pool.tools.chaos import client_requests
 from hsm_pool.tools.chaos.client_requests import Request
 from hsm_pool.tools.chaos.faults import HOLDABLE, holds
 from hsm_pool.tools.chaos.log_files import LogUnavailable
-from hsm_pool.tools.chaos.misses import Kind, judge
+from hsm_pool.tools.chaos.misses import Kind, find, judge
 
 ALL = range(3)
 AT_A_PARTITION = (
@@ -50,18 +50,18 @@ def test_a_client_that_stays_with_another_partition_misses(is_rest):
     for name, held, used in itertools.product(AT_A_PARTITION, ALL, ALL):
         before = requests("1", [*ALL, used], is_rest=is_rest)
         found = kind(hold(name, held), before, requests("5", [used, used], is_rest=is_rest))
-        assert found == (None if held == used else Kind.OTHER_PARTITION)
+        assert found == (Kind.NOT_CHECKED if held == used else Kind.OTHER_PARTITION)
 
 
 @pytest.mark.parametrize("is_rest", [False, True])
-def test_a_client_that_fails_over_or_balances_does_not_miss(is_rest):
+def test_a_client_that_fails_over_or_balances_may_have_avoided_the_fault(is_rest):
     for held, first, second in itertools.permutations(ALL):
         for before, during in (([held], [first]), ([first], [first, second]), ([], [held])):
             history = requests("1", before, is_rest=is_rest), requests("6", during, is_rest=is_rest)
-            assert kind(hold("pause-partition", held), *history) is None
+            assert kind(hold("pause-partition", held), *history) is Kind.NOT_CHECKED
 
 
-@pytest.mark.parametrize(("is_rest", "expected"), [(False, None), (True, Kind.OTHER_PARTITION)])
+@pytest.mark.parametrize(("is_rest", "expected"), [(False, Kind.NOT_CHECKED), (True, Kind.OTHER_PARTITION)])
 def test_only_a_grpc_client_may_have_tried_the_partition_first(is_rest, expected):
     for before, is_write in (([], False), ([0], False), ([2], True)):
         history = (
@@ -75,14 +75,25 @@ def test_each_client_is_judged_by_itself():
     paused = hold("pause-partition", 1)
     during = requests("6", [0], "a") + requests("7", [2], "b")
     assert kind(paused, during) == Kind.OTHER_PARTITION
-    assert kind(paused, requests("1", [1], "a"), requests("2", [2], "b"), during) is None
-    assert kind(paused, requests("1", [1], "hangs"), during) is None
+    assert kind(paused, requests("1", [1], "a"), requests("2", [2], "b"), during) is Kind.NOT_CHECKED
+    assert kind(paused, requests("1", [1], "hangs"), during) is Kind.NOT_CHECKED
 
 
-def test_an_earlier_tests_request_proves_nothing():
-    history = requests("1", [1]), requests("6", [0])
-    assert kind(hold("kill-partition", 1), *history, test_began="1") is None
-    assert kind(hold("kill-partition", 1), *history, test_began="2") == Kind.NOT_CHECKED
+def test_only_a_partition_that_turned_a_request_away_shows_a_hit():
+    for name, held, used, was_unavailable in itertools.product(AT_A_PARTITION, ALL, ALL, (False, True)):
+        during = [Request("6", used, ("a", ""), True, False, was_unavailable)]
+        miss = judge(hold(name, held), "5", during)
+        can_record = name in {"drain-partition", "isolate-partition"}
+        assert (miss is None) == (can_record and held == used and was_unavailable)
+        assert miss is None or miss.message.endswith("hold it at next-request")
+
+
+def test_a_hold_at_the_next_request_needs_no_log():
+    held = hold("kill-partition")._replace(id="a@1")
+    waiting = held._replace(nodes=(), parts=(), awaits_request=True)
+    assert find(None, waiting).kind is Kind.NO_REQUEST
+    assert find(None, held._replace(request="KeySign signer")) is None
+    assert find(None, held._replace(problem="the caller gave up")).kind is Kind.NOT_CHECKED
 
 
 def test_a_hold_without_requests_is_missed_unless_nothing_could_record_one():
@@ -91,16 +102,15 @@ def test_a_hold_without_requests_is_missed_unless_nothing_could_record_one():
     assert kind(hold("kill-region"), has_other_region=True) == Kind.NO_REQUEST
 
 
-def test_any_request_counts_for_a_fault_of_another_process():
+def test_any_request_counts_for_a_fault_of_a_process_that_clients_do_not_connect_to():
     missed = {name for name in HOLDABLE if kind(hold(name), requests("1", [2]), requests("6", [2]))}
-    assert missed == {*AT_A_PARTITION, "kill-two-partitions"}
+    assert missed == {*AT_A_PARTITION, "kill-two-partitions", "kill-issuer", "pause-issuer"}
 
 
-def test_last_used_is_valid_only_for_a_fault_at_one_partition():
-    for fault, partitions in itertools.product(
-        HOLDABLE.values(), (["last-used"], ["last-used", 1], ["last"])
-    ):
-        if fault.scope.selectable_nodes == 1 and partitions == ["last-used"]:
+@pytest.mark.parametrize("name", ["last-used", "next-request"])
+def test_a_named_partition_is_valid_only_for_a_fault_at_one_partition(name):
+    for fault, partitions in itertools.product(HOLDABLE.values(), ([name], [name, 1], ["last"])):
+        if fault.scope.selectable_nodes == 1 and partitions == [name]:
             holds.check_partitions(fault, partitions)
         else:
             with pytest.raises(ValueError, match="partition"):
