@@ -101,7 +101,9 @@ def test_the_readmes_command_fails_if_a_write_is_lost(machine, mutate, mutant):
 
 @pytest.mark.parametrize("mutant", ["", VERSION], ids=["sound", "version"])
 def test_the_documented_pytest_test_fails_only_if_a_write_is_lost(machine, mutate, tmp_path, mutant):
-    (tmp_path / "test_chaos.py").write_text(documented_program("guides/testing/chaos.md", "## In pytest"))
+    (tmp_path / "test_chaos.py").write_text(
+        documented_program("guides/testing/random-chaos.md", "## In pytest")
+    )
     mutate(mutant)
     output = machine.run("pytest", "--mhsm-proxy", "test_chaos.py", code=int(bool(mutant))).stdout
     assert ("AssertionError: acknowledged writes lost" in output) == bool(mutant), output

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from hsm_pool.tools.chaos.result import Result
     from hsm_pool.tools.sweep.plan import SweepPlan
 
-_SWEEP_OPTIONS: Final = ("request", "max_cases", "max_repeats", "check")
+_SWEEP_OPTIONS: Final = ("thorough", "request", "max_cases", "max_repeats", "check")
 _SWEEP_OR_SERVICE_OPTIONS: Final = ("timeout", "accepted")
 _RANDOM_OPTIONS: Final = (
     "workloads",
@@ -101,6 +101,12 @@ def _split_names(given: tuple[str, ...]) -> tuple[str, ...]:
     "--sweep",
     is_flag=True,
     help="Run the program once for each of its requests and each fault (mhsm help sweep).",
+)
+@click.option(
+    "--thorough",
+    is_flag=True,
+    help="Sweep with every fault, including a late response. Then inject a second fault into the retries, "
+    "checks and clean-ups that the first fault caused.",
 )
 @click.option("--request", default="", metavar="LABEL", help="Sweep only this row of the table.")
 @click.option(
@@ -214,6 +220,7 @@ def chaos(
     program: str,
     service: str,
     sweep: bool,
+    thorough: bool,
     request: str,
     check: str,
     accepted: tuple[str, ...],
@@ -300,7 +307,7 @@ def chaos(
             from hsm_pool.tools.sweep.events import event_names
             from hsm_pool.tools.sweep.plan import SweepPlan, fault_names
 
-            expand = event_names if service else fault_names
+            expand = event_names if service else functools.partial(fault_names, thorough=thorough)
             sweep_plan = SweepPlan(
                 chaos=plan,
                 faults=expand(_split_names(faults)),
@@ -311,6 +318,7 @@ def chaos(
                 check=check,
                 accepted=accepted,
                 service=service,
+                thorough=thorough,
             )
             _sweep(sweep_plan, output, as_json=as_json)
         if data_dir is None:
@@ -388,6 +396,7 @@ def _run(plan: Plan, data_dir: Path | None, output: Path | None, *, as_json: boo
 def _sweep(plan: SweepPlan, output: Path | None, *, as_json: bool) -> NoReturn:
     from hsm_pool.cli.tools.sweep_summary import quoted, summary_lines
     from hsm_pool.tools.sweep import report, run, service
+    from hsm_pool.tools.sweep.program_runs import UnsuitableProgram
 
     prerequisites.check_temporary_pool("rm")
     directory = _new_directory(output, "chaos-service" if plan.service else "chaos-sweep")
@@ -396,7 +405,7 @@ def _sweep(plan: SweepPlan, output: Path | None, *, as_json: bool) -> NoReturn:
     with _running(plan.chaos, None, directory, plan.command()):
         try:
             result = service.run(plan, log) if plan.service else run.run(plan, log)
-        except run.UnsuitableProgram as error:
+        except UnsuitableProgram as error:
             echo(*quoted(error.output.splitlines()), err=True)
             fail(str(error), "mhsm help service-tests" if plan.service else "mhsm help sweep")
         files = [str(directory / name) for name in report.write(result, directory)]

@@ -17,6 +17,8 @@ def summary_lines(result: Table[Any]) -> Iterator[str]:
     for case in result.with_outcome(*FAILURES, Outcome.NOT_REACHED):
         yield ""
         yield f"{case}: {case.judgment.reason}"
+        if case.judgment.cause:
+            yield f"cause: {case.judgment.cause}"
         lines = case.output.splitlines()
         if len(result.cases) > 1 and len(lines) > _OUTPUT_LINES:
             yield "  ... (the report, and the command below, show more output)"
@@ -25,8 +27,9 @@ def summary_lines(result: Table[Any]) -> Iterator[str]:
         yield f"to reproduce: {result.replay(case)}"
     if result.cases:
         yield ""
-        yield from _aligned(result.table())
-        yield ""
+        for table in result.tables():
+            yield from _aligned(table)
+            yield ""
     for remark, output in result.remarks():
         yield remark
         yield from quoted(output)

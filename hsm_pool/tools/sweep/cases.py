@@ -6,13 +6,16 @@ The second run shows which names and requests vary by themselves, and so say not
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import Enum
 from functools import cached_property
 from typing import Final
 
+from hsm_pool import limits
 from hsm_pool.client.builders.testing_calls import FaultFields
 from hsm_pool.partition.services.testing import fault_targets
+from hsm_pool.tools.sweep.plan import AFTER
 from hsm_pool.tools.sweep.requests import ANY_NAME, Request, Run
 
 _TESTED_OF_LOOP: Final = 3
@@ -24,6 +27,9 @@ class Skip(Enum):
     REPEAT = "it repeats a tested request (see --max-repeats)"
     UNSUPPORTED = "the fault cannot be injected into this request"
     VARIES = "only one of the two runs without faults sent it"
+    CAUSED_LIMIT = (
+        f"only the first {limits.SWEEP_CAUSED_REQUESTS_MAX} requests that a fault causes are tested"
+    )
     LIMIT = "the sweep reached --max-cases"
     INTERRUPTED = "the sweep was interrupted"
 
@@ -43,6 +49,13 @@ class CleanRuns:
     def fixed_names(self) -> frozenset[str]:
         return (self.first.names & self.second.names) | self.seeded_names
 
+    def fixed_names_in(self, run: Run) -> frozenset[str]:
+        """A name with a time or counter in it can be equal in both clean runs, and still change later."""
+        unchanged = {
+            name for name in self.fixed_names if name in run.names or not any(map(str.isdigit, name))
+        }
+        return self.seeded_names | unchanged
+
     def count(self, run: Run) -> Counter[Request]:
         return Counter(request.pattern(self.fixed_names) for request in run.requests)
 
@@ -58,9 +71,13 @@ class Row:
     selectors: tuple[FaultFields, ...]
     """The filters of a fault for this request, to be tried in order."""
     skip: Skip | None
+    after: str = ""
+    """The name of the case whose fault caused this request, if the clean runs do not send it."""
 
     @property
     def label(self) -> str:
+        if self.after:
+            return f"{self.pattern}{AFTER}{self.after}"
         if self.occurrence == 1:
             return str(self.pattern)
         return f"{self.pattern} #{self.occurrence}"
@@ -81,6 +98,16 @@ def rows_of(clean: CleanRuns, repeats_max: int) -> list[Row]:
             if request.injectable:
                 earlier.update(_filters_matching(request))
     return list(rows.values())
+
+
+def caused_row(request: Request, pattern: Request, earlier: Iterable[Request], after: str) -> Row:
+    """Return the row of a request that followed the ``earlier`` ones in the case ``after``."""
+    counted: Counter[Request] = Counter()
+    for each in earlier:
+        if each.injectable and not each.faulted:  # only the oldest matching fault counts a request
+            counted.update(_filters_matching(each))
+    skip = None if request.injectable else Skip.UNSUPPORTED
+    return Row(request, pattern, 1, _selectors(pattern, counted), skip, after)
 
 
 def _why_skipped(request: Request, occurrence: int, repeats: int, repeats_max: int) -> Skip | None:

@@ -199,6 +199,13 @@ EVENTS: Final = {event.name: event for event in _EVENTS}
 DEFAULT_EVENTS: Final = tuple(event.name for event in _EVENTS if event.is_default)
 
 
+def at_every_partition(name: str) -> str:
+    """Return the name that selects an event together with its equivalents at the other partitions."""
+    for index in PARTITIONS:
+        name = name.removesuffix(f"-{index}")
+    return name
+
+
 def event_names(given: tuple[str, ...]) -> tuple[str, ...]:
     """Expand the value of ``--faults``, or raise PlanRefused. kill-partition stands for three events."""
     if given == (ALL,):

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import signal
 from collections import Counter, defaultdict
-from collections.abc import Container
+from collections.abc import Container, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final
 
 from hsm_pool.tools.sweep import suspicions
 from hsm_pool.tools.sweep.cases import CleanRuns, Row
-from hsm_pool.tools.sweep.requests import ANY_NAME, Request, Run
+from hsm_pool.tools.sweep.requests import ANY_NAME, Delay, Request, Run
 
 _NAMED_WRITES_MAX: Final = 5
 _FATAL_SIGNALS: Final = {
@@ -39,6 +39,8 @@ class Judgment:
     """Lines of output that the run lacks, marked with "-", and those that it has instead, marked with "+"."""
     was_retried: bool = True
     """Whether the program got a real response to its request after the fault."""
+    cause: str = ""
+    """What the requests of a failed run show about the program's reaction to the fault."""
 
 
 @dataclass(slots=True)
@@ -50,22 +52,56 @@ class _Differences:
     unexpected: list[Request] = field(default_factory=list)
 
 
-def judge(clean: CleanRuns, row: Row, run: Run, *, may_give_up: bool = False) -> Judgment:
-    """With ``may_give_up``, the fault outlasts the retries, so an error exit is a correct response."""
-    # A name with a time or counter in it can be equal in both clean runs, and still change later.
-    fixed_names = {name for name in clean.fixed_names if name in run.names or not _has_digit(name)}
-    fixed_names |= clean.seeded_names
+def judge(
+    clean: CleanRuns, row: Row, run: Run, *, may_give_up: bool = False, first: Run | None = None
+) -> Judgment:
+    """With ``may_give_up``, the fault outlasts the retries, so an error exit is a correct response.
+
+    If the fault is a second one, ``first`` is the run that had only the first.
+    """
+    fixed_names = clean.fixed_names_in(run)
     faulted = run.faulted
-    if faulted is None or _is_other_object(faulted, row, fixed_names):
+    if faulted is None or (first and len(run.fault_ids) == 1) or _is_other_object(faulted, row, fixed_names):
         return Judgment(Outcome.NOT_REACHED, f"the fault did not reach this request; {describe_exit(run)}")
+    pattern = faulted.pattern(fixed_names)
+    baselines = [first] if first else [clean.first, clean.second]
+    was_abandoned = _was_abandoned(pattern, baselines, run, fixed_names)
     if run.exit_code is None:
-        return Judgment(Outcome.HUNG, describe_exit(run))
-    writes = _compare_writes(clean, run, fixed_names)
-    was_abandoned = _was_abandoned(faulted, clean, run, fixed_names)
+        return Judgment(Outcome.HUNG, describe_exit(run), cause=_cause(row, run, was_abandoned=was_abandoned))
+    # A deadline is the time at which the caller has chosen to give up.
+    may_give_up = may_give_up or (was_abandoned and faulted.delay is Delay.RESPONSE)
+    writes = _compare_writes(clean.first, clean.second, run, fixed_names)
+    problems = _wrong_writes(clean, row, run, writes, was_abandoned=was_abandoned)
+    if first and not may_give_up:
+        problem = "it abandoned a clean-up that it finishes after the first fault alone"
+        problems[problem] = _abandoned_writes(clean, row, first, run)
+        may_give_up = was_abandoned or first.exit_code != 0
+    if reason := _failure(run, problems, may_give_up=may_give_up):
+        return Judgment(Outcome.FAILED, reason, cause=_cause(row, run, was_abandoned=was_abandoned))
+    warnings = list(suspicions.about_attempts(clean, run, fixed_names))
+    if was_abandoned and run.exit_code == 0:
+        warnings.append(f"the program exited with 0, although {pattern} never got its response")
+    if writes.repeated and not faulted.over_rest and pattern in writes.repeated:
+        warnings.append(f"a write happened twice: {_name(writes.repeated)}, whose retry had a new request ID")
+    elif writes.repeated:
+        warnings.append(f"a write happened twice: {_name(writes.repeated)}")
+    difference = suspicions.output_difference(clean, run)
+    if difference:
+        warnings.append("the program exited with 0, but lacks output that both clean runs printed")
+    return Judgment(Outcome.COPED, "", "; ".join(warnings), difference, was_retried=not was_abandoned)
+
+
+def _wrong_writes(
+    clean: CleanRuns, row: Row, run: Run, writes: _Differences, *, was_abandoned: bool
+) -> dict[str, list[Request]]:
+    """Return the writes that break each rule, by the rule's message."""
+    fixed_names = clean.fixed_names_in(run)
     overwrites = []
     if was_abandoned and not row.request.committed:
-        target = faulted.pattern(fixed_names).target
-        overwrites = [write for write in (*writes.repeated, *writes.unexpected) if write.target == target]
+        target = run.attempts[0].pattern(fixed_names).target
+        overwrites = [write for write in writes.repeated if write.target == target]
+        if not _was_created_before_fault(clean, run):  # otherwise the program cleans up its own object
+            overwrites += [write for write in writes.unexpected if write.target == target]
     problems = {
         "it wrote an object that it could not read": overwrites,
         "it changed an object that existed before the run": [
@@ -79,20 +115,58 @@ def judge(clean: CleanRuns, row: Row, run: Run, *, may_give_up: bool = False) ->
         problems["it made a write that it does not make without faults"] = [
             write for write in writes.unexpected if write.target not in rewritten
         ]
+    return problems
+
+
+def _was_created_before_fault(clean: CleanRuns, run: Run) -> bool:
+    faulted = run.attempts[0]
+    earlier = run.requests[: run.requests.index(faulted)]
+    was_written = any(request.committed and request.target == faulted.target for request in earlier)
+    return was_written and (faulted.vault, faulted.name) not in clean.seeded
+
+
+def _abandoned_writes(clean: CleanRuns, row: Row, first: Run, run: Run) -> list[Request]:
+    """Return the writes with which the program handled the first fault, and which the second prevented."""
+    missing = _compare_writes(first, first, run, clean.fixed_names_in(run) & first.names).missing
+    if first.exit_code:
+        return missing
+    # The program had recovered from the first fault. It may omit the rest of its work if it reports an error.
+    if row.pattern in missing and row.pattern not in clean.count(clean.first):
+        return [row.pattern]
+    return []
+
+
+def _failure(run: Run, problems: dict[str, list[Request]], *, may_give_up: bool) -> str:
     for problem, patterns in problems.items():
         if patterns:
             conjunction = "and" if run.exit_code else "but"
-            reason = f"{describe_exit(run)}, {conjunction} {problem}: {_name(patterns)}"
-            return Judgment(Outcome.FAILED, reason)
+            return f"{describe_exit(run)}, {conjunction} {problem}: {_name(patterns)}"
     if run.exit_code and (run.exit_code < 0 or run.exit_code in _FATAL_SIGNALS or not may_give_up):
-        return Judgment(Outcome.FAILED, describe_exit(run))
-    warnings = list(suspicions.about_attempts(clean, run, fixed_names))
-    if writes.repeated:
-        warnings.append(f"a write happened twice: {_name(writes.repeated)}")
-    difference = suspicions.output_difference(clean, run)
-    if difference:
-        warnings.append("the program exited with 0, but lacks output that both clean runs printed")
-    return Judgment(Outcome.COPED, "", "; ".join(warnings), difference, was_retried=not was_abandoned)
+        return describe_exit(run)
+    return ""
+
+
+def _cause(row: Row, run: Run, *, was_abandoned: bool) -> str:
+    faulted = run.attempts[0]
+    retries = [sent for sent in run.after_fault if str(sent) == str(faulted)]
+    if len(run.attempts) > 1 and run.exit_code is None:
+        return f"the program kept retrying {row.pattern}"
+    if was_abandoned and len(run.attempts) > 1:
+        return (
+            f"all {len(run.attempts):,} attempts of {row.pattern} failed, and the program did not stop there"
+        )
+    if was_abandoned and run.exit_code is None:
+        return f"the program neither retried {row.pattern} nor gave up"
+    if was_abandoned:
+        return f"the program did not retry {row.pattern}"
+    if _was_applied(run) and retries and not retries[-1].succeeded:
+        remedy = "treat that as a success" if faulted.over_rest else "retry with the same request ID"
+        return f"{row.pattern} had already been applied, so its retry got {retries[-1].reason}; {remedy}"
+    if any(retry.has_response and retry.succeeded for retry in retries):
+        return (
+            f"the program failed after its retry had succeeded; it may have cached the error of {row.pattern}"
+        )
+    return ""
 
 
 def describe_exit(run: Run, subject: str = "the program") -> str:
@@ -115,24 +189,34 @@ def _existed_before(write: Request, clean: CleanRuns, run: Run) -> bool:
     return not any(sent.committed and sent.operation == f"Create{kind}" for sent in run.requests)
 
 
-def _has_digit(name: str) -> bool:
-    return any(map(str.isdigit, name))
-
-
 def _is_other_object(faulted: Request, row: Row, fixed_names: Container[str]) -> bool:
     """A rejected request may have no name in its record, because its body was not parsed."""
     name = faulted.pattern(fixed_names).name
     return name not in {"", ANY_NAME, row.request.name}
 
 
-def _was_abandoned(faulted: Request, clean: CleanRuns, run: Run, fixed_names: Container[str]) -> bool:
-    """Return whether the program got fewer real responses to this request than in the clean runs."""
-    pattern = faulted.pattern(fixed_names)
+def _was_abandoned(pattern: Request, baselines: Sequence[Run], run: Run, fixed_names: Container[str]) -> bool:
+    """Return whether the program got fewer real responses to this request than without this fault.
+
+    A write that ran needs no response if the program has looked at its object, or listed the objects, since.
+    """
 
     def responses(each: Run) -> int:
-        return sum(not sent.faulted and sent.pattern(fixed_names) == pattern for sent in each.requests)
+        return sum(sent.has_response and sent.pattern(fixed_names) == pattern for sent in each.requests)
 
-    return responses(run) < min(responses(clean.first), responses(clean.second))
+    faulted = run.attempts[0]
+    if _was_applied(run) and any(
+        sent.has_response and not sent.committed and sent.target in {faulted.target, faulted.vault}
+        for sent in run.after_fault
+    ):
+        return False
+    return responses(run) < min(map(responses, baselines))
+
+
+def _was_applied(run: Run) -> bool:
+    """Return whether an attempt that got one of the faults was committed."""
+    request = str(run.attempts[0])
+    return any(sent.faulted and sent.committed and str(sent) == request for sent in run.requests)
 
 
 def _writes(run: Run, fixed_names: Container[str]) -> defaultdict[Request, Counter[str]]:
@@ -144,8 +228,9 @@ def _writes(run: Run, fixed_names: Container[str]) -> defaultdict[Request, Count
     return writes
 
 
-def _compare_writes(clean: CleanRuns, run: Run, fixed_names: Container[str]) -> _Differences:
-    first, second, actual = (_writes(each, fixed_names) for each in (clean.first, clean.second, run))
+def _compare_writes(one: Run, other: Run, run: Run, fixed_names: Container[str]) -> _Differences:
+    """Compare a run with two runs that show which writes to expect."""
+    first, second, actual = (_writes(each, fixed_names) for each in (one, other, run))
     differences = _Differences()
     for pattern in first | second | actual:
         expected = first[pattern]

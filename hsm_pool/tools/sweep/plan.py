@@ -10,39 +10,61 @@ from hsm_pool import limits
 from hsm_pool.client.builders.testing_calls import FaultFields
 from hsm_pool.tools.chaos.plan import ALL, Plan, PlanRefused
 from hsm_pool.tools.sweep.events import DEFAULT_EVENTS
+from hsm_pool.tools.sweep.requests import Delay
 
 
 class RequestFault(NamedTuple):
     description: str
     fields: FaultFields
+    delay: Delay = Delay.NONE
 
 
+LOST_REQUEST: Final = "lost-request"
 LOST_RESPONSE: Final = "lost-response"
+SLOW: Final = "slow"
 OUTAGE: Final = "outage"
+LATE_RESPONSE: Final = "late-response"
 FAULTS: Final = {
     "429": RequestFault("the request is throttled, without Retry-After", {"status": 429}),
     "503": RequestFault("the service is unavailable", {"status": 503}),
-    "lost-request": RequestFault(
+    LOST_REQUEST: RequestFault(
         "the connection breaks before the request runs", {"connection_reset": "before"}
     ),
     LOST_RESPONSE: RequestFault("the connection breaks after the request ran", {"connection_reset": "after"}),
-    "slow": RequestFault("the request runs after 5 s, unless its caller has gone", {"latency": "5s"}),
+    SLOW: RequestFault(
+        "the request runs after 5 s, unless its caller has gone", {"latency": "5s"}, Delay.REQUEST
+    ),
     OUTAGE: RequestFault(
         "every attempt gets 503 until the program gives up",
         {"status": 503, "count": limits.SWEEP_OUTAGE_ATTEMPTS_MAX},
     ),
+    LATE_RESPONSE: RequestFault(
+        f"the request runs, but its response takes {limits.SWEEP_DEADLINE_SECONDS_MAX} s",
+        {"response_latency": f"{limits.SWEEP_DEADLINE_SECONDS_MAX}s"},
+        Delay.RESPONSE,
+    ),
 }
-DEFAULT_FAULTS: Final = ("429", "503", "lost-request", LOST_RESPONSE)
+DEFAULT_FAULTS: Final = ("429", "503", LOST_REQUEST, LOST_RESPONSE)
+AFTER: Final = " after "
+"""In the label of a request that a fault caused, this precedes the name of that case."""
 
 
-def fault_names(given: tuple[str, ...]) -> tuple[str, ...]:
+def fault_names(given: tuple[str, ...], *, thorough: bool = False) -> tuple[str, ...]:
     """Expand the value of ``--faults``, or raise PlanRefused."""
-    if given == (ALL,):
+    if thorough and given in {(), (ALL,)}:
         return tuple(FAULTS)
+    if given == (ALL,):  # a script that passes it must keep its cases
+        return tuple(name for name in FAULTS if name != LATE_RESPONSE)
     for name in given:
         if name not in FAULTS:
             raise PlanRefused(f"a sweep has no fault {name!r}; must be one of {', '.join(FAULTS)}")
     return tuple(dict.fromkeys(given)) or DEFAULT_FAULTS
+
+
+def split_case(name: str) -> tuple[str, str]:
+    """Return the fault and the request's label in a name such as "503 at KeySign signer"."""
+    fault, _, label = name.partition(" at ")
+    return fault, label
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,6 +80,7 @@ class SweepPlan:
         check: A shell command that judges each run of the program.
         accepted: The cases whose failure is known, as "FAULT at REQUEST" or as the name of an event.
         service: The shell command of the service.
+        thorough: Whether the requests that a fault causes get a second fault.
     """
 
     chaos: Plan
@@ -69,17 +92,22 @@ class SweepPlan:
     check: str = ""
     accepted: tuple[str, ...] = ()
     service: str = ""
+    thorough: bool = False
 
     def __post_init__(self) -> None:
         for case in self.accepted:
-            fault, _, request = case.partition(" at ")
+            fault, request = split_case(case)
             if self.service and case not in self.faults:
                 raise PlanRefused(f"--accept must name one of the events {', '.join(self.faults)}")
-            if not self.service and not (request and fault in self.faults):
+            faults = FAULTS if self.thorough and AFTER in request else self.faults
+            if not self.service and not (request and fault in faults):
                 example = f"{self.faults[0]} at SecretGet kv1/db"
                 raise PlanRefused(
                     f"--accept must name a fault of this sweep and a request, as in {example!r}"
                 )
+        if AFTER in self.request and split_case(self.request.partition(AFTER)[2])[0] not in FAULTS:
+            example = "KeyDelete new after outage at KeySign new"
+            raise PlanRefused(f"--request must name a case after {AFTER.strip()!r}, as in {example!r}")
 
     def command(self) -> str:
         """Return the command that repeats the test."""
@@ -89,7 +117,9 @@ class SweepPlan:
             default_faults: tuple[str, ...] = DEFAULT_EVENTS
         else:
             words.append("--sweep")
-            default_faults = DEFAULT_FAULTS
+            if self.thorough:
+                words.append("--thorough")
+            default_faults = fault_names((), thorough=self.thorough)
         words += [*self.chaos.pool_options(), *self.chaos.program_options()]
         for option, value, default in (
             ("--max-cases", self.cases_max, limits.SWEEP_CASES_DEFAULT),

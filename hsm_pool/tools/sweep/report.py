@@ -24,7 +24,7 @@ def page(result: Table[Any]) -> str:
     remarks = "".join(_paragraph(text, "\n".join(lines)) for text, lines in result.remarks())
     parts = [
         _list("Not proved", result.gaps()),
-        _table(result),
+        _cases(result),
         *(_failure(result, case) for case in result.with_outcome(*FAILURES, Outcome.NOT_REACHED)),
         _card("Warnings", remarks),
         _list("Skipped", result.skip_reasons()),
@@ -36,25 +36,31 @@ def page(result: Table[Any]) -> str:
     )
 
 
-def _table(result: Table[Any]) -> str:
-    headings, *rows = result.table()
+def _cases(result: Table[Any]) -> str:
+    legend = " ".join(f"{name}: {description}." for name, description in result.legend().items())
+    return card("Cases", "".join(map(_table, result.tables())), escape(legend))
+
+
+def _table(table: list[list[str]]) -> str:
+    headings, *rows = table
     head = "".join(f"<th>{heading}</th>" for heading in headings)
     body = "".join(
         f'<tr><th scope="row">{escape(label)}</th>{"".join(map(_cell, cells))}</tr>' for label, *cells in rows
     )
-    table = f"<table><thead><tr>{head}</tr></thead><tbody>{body}</tbody></table>"
-    legend = " ".join(f"{name}: {description}." for name, description in result.legend().items())
-    return card("Cases", f'<div class="scroll" tabindex="0">{table}</div>', escape(legend))
+    content = f"<table><thead><tr>{head}</tr></thead><tbody>{body}</tbody></table>"
+    return f'<div class="scroll" tabindex="0">{content}</div>'
 
 
 def _cell(text: str) -> str:
     if not text.startswith(tuple(Outcome)):
-        return f"<td>{text}</td>"
+        return f"<td>{escape(text)}</td>"
     return f'<td><span class="badge {_TONES.get(text, "warn")}">{text}</span></td>'
 
 
 def _failure(result: Table[Any], case: JudgedCase) -> str:
     content = _paragraph(case.judgment.reason, case.output)
+    if case.judgment.cause:
+        content += _paragraph(f"Cause: {case.judgment.cause}")
     content += _paragraph("To repeat this case:", result.replay(case))
     return _card(escape(f"{case}: {case.judgment.outcome}"), content)
 

@@ -2,18 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable
+from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
+from enum import Enum, auto
 from functools import cached_property
 from typing import Final
 
+from hsm_pool import limits
 from hsm_pool.common.audit.audit_record import AuditRecord
 from hsm_pool.common.audit.audited_operations import Effect
+from hsm_pool.errors import CommitUnknown, RequestLost
 from hsm_pool.partition.services.testing import fault_targets
 
 ANY_NAME: Final = "*"
 """Stands for a name that differs between runs."""
+
+
+class Delay(Enum):
+    """What a fault delays, if that is all it does."""
+
+    NONE = auto()
+    REQUEST = auto()
+    RESPONSE = auto()
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,6 +45,17 @@ class Request:
     began: float = field(default=0.0, compare=False)
     """Unix seconds."""
     seconds: float = field(default=0.0, compare=False)
+    fault_id: int = 0
+    delay: Delay = Delay.NONE
+    was_cancelled: bool = False
+    """Whether the caller stopped waiting during the delay."""
+    reason: str = ""
+    """The reason of its error, such as KEY_NOT_FOUND."""
+
+    @property
+    def has_response(self) -> bool:
+        """Whether the caller got the pool's real response."""
+        return not self.faulted or (self.delay is not Delay.NONE and not self.was_cancelled)
 
     @property
     def target(self) -> str:
@@ -70,10 +92,25 @@ class Run:
     def names(self) -> frozenset[str]:
         return frozenset(name for request in self.requests for name in (request.vault, request.name))
 
+    @cached_property
+    def fault_ids(self) -> frozenset[int]:
+        return frozenset(request.fault_id for request in self.requests if request.faulted)
+
+    @cached_property
+    def attempts(self) -> tuple[Request, ...]:
+        """The requests that got the injected fault, or the second of two faults."""
+        last = max(self.fault_ids, default=0)
+        return tuple(request for request in self.requests if request.faulted and request.fault_id == last)
+
     @property
     def faulted(self) -> Request | None:
-        """The first request that got the injected fault."""
-        return next((request for request in self.requests if request.faulted), None)
+        """The first of the attempts."""
+        return next(iter(self.attempts), None)
+
+    @property
+    def after_fault(self) -> tuple[Request, ...]:
+        """The requests that began after the first of the attempts, of which there must be one."""
+        return self.requests[self.requests.index(self.attempts[0]) + 1 :]
 
 
 def is_from_program(record: AuditRecord) -> bool:
@@ -87,12 +124,28 @@ def is_from_program(record: AuditRecord) -> bool:
     return is_injectable or traits.effect is not Effect.NONE or bool(record.management_action)
 
 
-def in_order(records: Iterable[AuditRecord]) -> tuple[Request, ...]:
-    ordered = sorted(records, key=lambda record: (record.time, record.correlation_id))
-    return tuple(map(_request, ordered))
+def in_order(
+    records: Iterable[AuditRecord], delays: Mapping[int, Delay], ended: float
+) -> tuple[Request, ...]:
+    """``delays`` is by fault ID, and ``ended`` is the Unix time at which the program exited."""
+    by_id: dict[str, AuditRecord] = {}
+    lost = set()
+    for record in records:
+        # A write is recorded when it commits, and again if its caller gives up before the response.
+        if record.is_replicated or record.correlation_id not in by_id:
+            by_id[record.correlation_id] = record
+        if record.reason in {RequestLost.reason, CommitUnknown.reason}:
+            lost.add(record.correlation_id)
+    ordered = sorted(by_id.values(), key=lambda record: (record.time, record.correlation_id))
+    return tuple(_request(record, delays, ended, is_lost=record.correlation_id in lost) for record in ordered)
 
 
-def _request(record: AuditRecord) -> Request:
+def _request(record: AuditRecord, delays: Mapping[int, Delay], ended: float, *, is_lost: bool) -> Request:
+    began = datetime.fromisoformat(record.time).timestamp()
+    fault_id = record.properties.get("injectedFault", 0)
+    delay = delays.get(fault_id, Delay.NONE)
+    # The partition may not have noticed yet that the program has exited.
+    has_left = delay is Delay.RESPONSE and ended < began + limits.SWEEP_DEADLINE_SECONDS_MAX
     # A caller that lacks the permission at every scope is denied before the faults apply.
     is_denied_early = record.is_denial and not record.checked_scopes
     return Request(
@@ -101,10 +154,14 @@ def _request(record: AuditRecord) -> Request:
         name=record.object_id.rpartition("/")[2].lower(),
         succeeded=record.succeeded,
         committed=record.is_replicated,
-        faulted="injectedFault" in record.properties,
+        faulted=bool(fault_id),
         injectable=record.operation in fault_targets.ALL_OPERATIONS and not is_denied_early,
         over_rest=bool(record.uri),
         has_no_deadline="noDeadline" in record.properties,
-        began=datetime.fromisoformat(record.time).timestamp(),
+        began=began,
         seconds=record.duration_ms / 1000,
+        fault_id=fault_id,
+        delay=delay,
+        was_cancelled=is_lost or has_left,
+        reason=record.reason,
     )

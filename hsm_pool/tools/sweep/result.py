@@ -26,6 +26,10 @@ class Case:
         return f"{self.fault} at {self.row.label}"
 
     @property
+    def is_clean(self) -> bool:
+        return self.judgment.outcome is Outcome.COPED and not self.judgment.warning
+
+    @property
     def cell(self) -> str:
         if self.judgment.outcome is Outcome.COPED and self.exit_code and not self.judgment.warning:
             return "coped (gave up)"
@@ -53,12 +57,12 @@ class Skipped:
 
 @dataclass
 class SweepResult(Table[Case]):
-    skipped: dict[tuple[Request, Skip], Skipped] = field(default_factory=dict)
+    skipped: dict[tuple[Request, str, Skip], Skipped] = field(default_factory=dict)
     run_seconds: list[float] = field(default_factory=list)
     """The duration of each run of the program, including those without faults."""
 
     def skip(self, row: Row, reason: Skip) -> None:
-        skipped = self.skipped.setdefault((row.pattern, reason), Skipped(row, row, reason))
+        skipped = self.skipped.setdefault((row.pattern, row.after, reason), Skipped(row, row, reason))
         skipped.last = row
         skipped.cases += 1
 
@@ -81,7 +85,7 @@ class SweepResult(Table[Case]):
             yield "no fault could be injected"
         if not_reached := self.with_outcome(Outcome.NOT_REACHED):
             yield f"the fault did not reach its request in {count_of(len(not_reached), 'case')}"
-        reasons = {reason for _, reason in self.skipped}
+        reasons = {skipped.reason for skipped in self.skipped.values()}
         if Skip.VARIES in reasons:
             yield "the program's requests differ between runs, so some were not tested"
         if Skip.LIMIT in reasons:
@@ -98,22 +102,38 @@ class SweepResult(Table[Case]):
             )
         if any(case.row.request.over_rest for case in self.cases):
             yield "sign-in got no faults"
+        if self.plan.thorough:
+            if not all(case.is_clean for case in self.cases if not case.row.after):
+                yield "second faults after the cases that have a failure or a warning"
+            yield "a failover to another partition; hold a fault at next-request (mhsm help chaos)"
 
     def skip_reasons(self) -> Iterable[str]:
         return map(str, self.skipped.values())
 
     def legend(self) -> Mapping[str, str]:
-        return {name: FAULTS[name].description for name in self.plan.faults}
+        names = (*self.plan.faults, *(case.fault for case in self.cases))
+        return {name: FAULTS[name].description for name in names}
 
-    def table(self) -> list[list[str]]:
+    def tables(self) -> Iterator[list[list[str]]]:
         rows: dict[str, dict[str, str]] = {}
+        second_faults = []
         for case in self.cases:
-            cells = rows.setdefault(case.row.label, dict.fromkeys(self.plan.faults, Outcome.SKIPPED))
-            cells[case.fault] = case.cell
-        return [["request", *self.plan.faults], *([label, *cells.values()] for label, cells in rows.items())]
+            if case.row.after:
+                second_faults.append([case.row.after, f"{case.fault} at {case.row.pattern}", case.cell])
+            else:
+                cells = rows.setdefault(case.row.label, dict.fromkeys(self.plan.faults, Outcome.SKIPPED))
+                cells[case.fault] = case.cell
+        if rows:
+            yield [
+                ["request", *self.plan.faults],
+                *([label, *cells.values()] for label, cells in rows.items()),
+            ]
+        if second_faults:
+            yield [["first fault", "second fault", "result"], *second_faults]
 
     def replay(self, case: Case) -> str:
-        return replace(self.plan, request=case.row.label, faults=(case.fault,), accepted=()).command()
+        only = replace(self.plan, request=case.row.label, faults=(case.fault,), accepted=(), thorough=False)
+        return only.command()
 
     def as_document(self) -> dict[str, Any]:
         return {
@@ -131,6 +151,8 @@ class SweepResult(Table[Case]):
             "request": case.row.label,
             "fault": case.fault,
             **super().case_document(case),
+            "first_fault": case.row.after or None,
+            "cause": case.judgment.cause or None,
             "difference": list(case.judgment.difference),
             "exit_code": case.exit_code,
         }

@@ -31,8 +31,9 @@ from hsm_pool.tools.sweep.events import (
 from hsm_pool.tools.sweep.outcomes import Judgment, Outcome, describe_exit
 from hsm_pool.tools.sweep.plan import SweepPlan
 from hsm_pool.tools.sweep.probing import PASSES_IN_A_ROW, Phase
+from hsm_pool.tools.sweep.program_runs import UnsuitableProgram, log_sizes, records_since
 from hsm_pool.tools.sweep.requests import Run
-from hsm_pool.tools.sweep.run import Say, UnsuitableProgram, log_sizes, records_since, temporary_pool
+from hsm_pool.tools.sweep.run import Say, temporary_pool
 from hsm_pool.tools.sweep.service_result import EventCase, ServiceResult
 from hsm_pool.tools.sweep.table import FAILURES, accept, cell_of
 

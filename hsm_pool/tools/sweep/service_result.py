@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
-from hsm_pool.tools.sweep.events import EVENTS
+from hsm_pool.tools.sweep.events import EVENTS, at_every_partition
 from hsm_pool.tools.sweep.outcomes import Judgment, Outcome
 from hsm_pool.tools.sweep.table import Table, cell_of, count_of
 
@@ -33,8 +33,8 @@ class EventCase:
 
 
 class ServiceResult(Table[EventCase]):
-    def table(self) -> list[list[str]]:
-        return [["event", "result", "failed probes", "time to recover"], *(case.cells for case in self.cases)]
+    def tables(self) -> Iterator[list[list[str]]]:
+        yield [["event", "result", "failed probes", "time to recover"], *(case.cells for case in self.cases)]
 
     def legend(self) -> Mapping[str, str]:
         return {name: EVENTS[name].description for name in self.plan.faults}
@@ -59,7 +59,8 @@ class ServiceResult(Table[EventCase]):
         return [f"{case}: {case.judgment.reason}" for case in self.with_outcome(Outcome.SKIPPED)]
 
     def replay(self, case: EventCase) -> str:
-        return replace(self.plan, faults=(case.event,), accepted=()).command()
+        # After its next start, the service may be connected to another partition.
+        return replace(self.plan, faults=(at_every_partition(case.event),), accepted=()).command()
 
     def case_document(self, case: EventCase) -> dict[str, Any]:
         return {

@@ -7,8 +7,9 @@ from collections import Counter
 from collections.abc import Container, Iterator, Sequence
 from typing import Final
 
+from hsm_pool import limits
 from hsm_pool.tools.sweep.cases import CleanRuns
-from hsm_pool.tools.sweep.requests import Request, Run
+from hsm_pool.tools.sweep.requests import Delay, Request, Run
 
 _ATTEMPTS_MIN: Final = 5
 """Fewer attempts may be immediate: Azure's SDKs and failover clients begin with such retries."""
@@ -18,7 +19,6 @@ _CLIENT_WORK: Final = 2
 _BACKOFF_ATTEMPTS_MIN: Final = 10
 _BACKOFF_SECONDS_MIN: Final = 0.5
 """A REST client reconnects after a 503, which can take as long as a short pause, but not this long."""
-_DELAYED_SECONDS: Final = 1.0
 _LINES_MAX: Final = 5
 _LINE_LENGTH_MAX: Final = 200
 _TIMES: Final = re.compile(
@@ -31,7 +31,7 @@ _TIMES: Final = re.compile(
 
 def about_attempts(clean: CleanRuns, run: Run, fixed_names: Container[str]) -> Iterator[str]:
     """Yield warnings about the requests that got the fault, of which there must be one."""
-    attempts = [request for request in run.requests if request.faulted]
+    attempts = run.attempts
     pattern = attempts[0].pattern(fixed_names)
     # This many threads may have sent the request at once.
     callers = max(1, sum(sent.pattern(fixed_names) == pattern for sent in clean.first.requests))
@@ -44,8 +44,17 @@ def about_attempts(clean: CleanRuns, run: Run, fixed_names: Container[str]) -> I
             f"it outlasted the outage ({len(attempts):,} attempts in {_span(attempts):.0f} s), "
             "so its handling of a lasting error never ran"
         )
-    if attempts[0].has_no_deadline and attempts[0].seconds > _DELAYED_SECONDS:
+    if has_no_useful_deadline(run):
+        yield (
+            f"the caller was still waiting for {pattern} after {limits.SWEEP_DEADLINE_SECONDS_MAX} s, "
+            "so it has no useful deadline"
+        )
+    elif attempts[0].has_no_deadline and attempts[0].has_response:
         yield "the call has no deadline, so a stalled request would block it forever"
+
+
+def has_no_useful_deadline(run: Run) -> bool:
+    return any(attempt.delay is Delay.RESPONSE and attempt.has_response for attempt in run.attempts)
 
 
 def _span(attempts: Sequence[Request]) -> float:

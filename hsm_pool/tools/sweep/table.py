@@ -45,8 +45,8 @@ class Table(ABC, Generic[C]):
     was_interrupted: bool = False
 
     @abstractmethod
-    def table(self) -> list[list[str]]:
-        """Return the headings, followed by the rows."""
+    def tables(self) -> Iterator[list[list[str]]]:
+        """Yield the headings of each table, followed by its rows."""
 
     @abstractmethod
     def legend(self) -> Mapping[str, str]:
@@ -96,6 +96,8 @@ class Table(ABC, Generic[C]):
                 yield f"accepted: {case}: {case.judgment.reason}", ()
             elif case.judgment.warning:
                 yield f"warning: {case}: {case.judgment.warning}", case.judgment.difference
+                if self.plan.thorough:  # the whole sweep takes minutes
+                    yield f"to reproduce: {self.replay(case)}", ()
 
     def as_document(self) -> dict[str, Any]:
         failures = [f"{case}: {case.judgment.reason}" for case in self.with_outcome(*FAILURES)]

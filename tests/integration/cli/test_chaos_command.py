@@ -113,7 +113,7 @@ def test_a_program_that_fails_is_reported_as_text(tmp_path: Path) -> None:
 @pytest.mark.pool
 @pytest.mark.slow
 def test_a_program_that_retries_survives_faults(tmp_path: Path) -> None:
-    """As docs/guides/testing/chaos.md describes; the pool's client retries automatically."""
+    """As docs/guides/testing/random-chaos.md describes; the pool's client retries automatically."""
     (tmp_path / "program.py").write_text(SIGNS)
     program = f"{sys.executable} program.py"
     faults = "kill-partition,pause-partition"

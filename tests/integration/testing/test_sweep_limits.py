@@ -15,7 +15,8 @@ from hsm_pool.tools.chaos import Plan
 from hsm_pool.tools.chaos.plan import PlanRefused
 from hsm_pool.tools.sweep import service
 from hsm_pool.tools.sweep.plan import SweepPlan
-from hsm_pool.tools.sweep.run import UnsuitableProgram, run_on
+from hsm_pool.tools.sweep.program_runs import UnsuitableProgram
+from hsm_pool.tools.sweep.run import run_on
 from tests.support.running_pool import until
 
 pytestmark = pytest.mark.slow
@@ -100,6 +101,26 @@ def test_an_outage_outlasts_any_number_of_retries_until_its_time_limit(sweep):
 @pytest.mark.full
 def test_a_slow_request_is_reached_although_the_client_has_gone(sweep):
     assert outcomes(sweep("send keys --max-time 2", ("slow",))) == {"KeyList": "failed"}
+
+
+def test_a_thorough_sweep_finds_an_abandoned_clean_up_and_can_repeat_or_accept_it(sweep):
+    script = "create a || create a; send keys/a >/dev/null || { send keys/a -X DELETE --max-time 2; exit 1; }"
+    name = "KeyDelete a after outage at KeyGet a"
+    (repeated,) = sweep(script, ("lost-request",), request=name)["cases"]
+    assert repeated["reason"].endswith("after the first fault alone: KeyDelete a")
+    assert repeated["replay"].endswith(f"--request '{name}' --faults lost-request")
+    accepted = (f"lost-request at {name}", f"503 at {name}")
+    result = sweep(script, ("outage",), thorough=True, request="KeyGet a", cases_max=2, accepted=accepted)
+    assert outcomes(result) == {"KeyGet a": "coped", name: "accepted"}
+    assert result["skipped"] == [{"request": name, "cases": 2, "reason": "the sweep reached --max-cases"}]
+
+
+@pytest.mark.full
+def test_a_late_response_shows_a_blind_retry_and_a_missing_deadline(sweep):
+    script = """send keys/a/create --json '{"kty": "EC"}' --max-time 2 || create a"""
+    create, listing = sweep(f"{script}; send keys", ("late-response",))["cases"]
+    assert create["warning"] == "a write happened twice: KeyCreate a"
+    assert "still waiting for KeyList after 35 s" in listing["warning"]
 
 
 def test_the_check_reads_the_output_and_exit_code_and_gets_no_faults(sweep):

@@ -64,14 +64,17 @@ def test_wrong_writes_fail_a_run_that_exits_with_0(clean, run, reason):
     ("clean", "run", "warns"),
     [
         ("Set:a Set:b", "Set:a! Set:b Set:a", False),
-        ("Set:a", "Set:a?", False),
+        ("Set:a", "Set:a?", True),
+        ("Set:a", "Set:a? Get:a", False),
+        ("Set:a", "Set:a? Get:b", True),
+        ("Get:a Get:b", "Get:a! Get:b", True),
         ("Set:a", "Set:a? Set:a", True),
         ("Set:p Update:p | Set:q Update:q", "Set:r! Set:s Update:s", False),
         ("Set:p Update:p | Set:q Update:q", "Set:r? Set:s Update:s", True),
         ("Set:at-0915", "Set:at-0916! Set:at-0916", False),
         ("Set:a Get:a", "Set:a Get:a! Set:a Get:a", True),
         ("Set:a Get:a", "Set:a Get:a! Delete:a Purge:a Set:a Get:a", True),
-        ("Set:a Set:a Set:a | Set:a Set:a", "Set:a! Set:a", False),
+        ("Set:a Set:a Set:a | Set:a Set:a", "Set:a! Set:a Set:a", False),
     ],
 )
 def test_retries_and_varying_names_do_not_fail_a_run(clean, run, warns):
@@ -126,6 +129,16 @@ def test_only_the_cleanup_of_a_runs_own_objects_is_excused(clean, run, exit_code
     assert judgment.reason.endswith(f"existed before the run: {write}")
 
 
+@pytest.mark.parametrize("clean_up", ["Delete:a", "Delete:a Purge:a", "Update:a"])
+def test_a_program_may_clean_up_only_the_unreadable_object_that_it_created(clean_up):
+    def outcome(before, seeded=()):
+        return judged(f"{before} Get:a", f"{before} Get:a! {clean_up}", 1, seeded, may_give_up=True).outcome
+
+    assert outcome("Set:a") is Outcome.COPED
+    assert outcome("Set:a", seeded=("a",)) is Outcome.FAILED
+    assert outcome("Set:b") is Outcome.FAILED
+
+
 @pytest.mark.parametrize(
     ("operations", "outcome"),
     [("CreateRoleAssignment DeleteRoleAssignment", "coped"), ("DeleteRoleAssignment", "failed")],
@@ -150,7 +163,7 @@ def test_a_failed_run_may_delete_only_a_role_assignment_that_it_created(operatio
 )
 def test_missing_output_is_shown_in_a_warning(first, second, actual, difference):
     clean = CleanRuns(*(replace(run_of("Get:a"), stdout=text) for text in (first, second)))
-    judgment = judge(clean, rows_of(clean, 10)[0], replace(run_of("Get:a!"), stdout=actual))
+    judgment = judge(clean, rows_of(clean, 10)[0], replace(run_of("Get:a! Get:a"), stdout=actual))
     assert judgment.difference == difference
     assert bool(judgment.warning) == bool(difference)
 

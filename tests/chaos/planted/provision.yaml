@@ -1,0 +1,4 @@
+keys: {signer: P-256}
+vaults:
+  kv1:
+    secrets: {password: original, obsolete: unused}
