@@ -89,6 +89,7 @@ nav:
           - guides/testing/chaos.md
           - guides/testing/sweep.md
           - guides/testing/service-tests.md
+          - guides/testing/random-chaos.md
           - guides/testing/demo.md
       - Keys and access:
           - guides/keys/keys.md
