@@ -19,6 +19,14 @@ _FATAL_SIGNALS: Final = {
     for name in ("ABRT", "BUS", "FPE", "ILL", "KILL", "SEGV", "SYS", "TRAP")
 }
 """By the exit code with which a shell reports them. Programs use other codes above 127 for their errors."""
+_IDEMPOTENT: Final = frozenset(
+    {
+        *("KeyUpdate", "KeyRotationPolicySet", "SecretUpdate", "ManagedHsmSettingsUpdate", "VaultPut"),
+        *("CertificateUpdate", "CertificatePolicyUpdate", "CertificatePendingUpdate", "VaultPatch"),
+        *("CertificateContactsSet", "CertificateIssuerSet", "CertificateIssuerUpdate", "UpdateEkmConnection"),
+    }
+)
+"""A retry of these writes sets the same values again, so it needs no request ID or check."""
 
 
 class Outcome(StrEnum):
@@ -81,10 +89,9 @@ def judge(
     warnings = list(suspicions.about_attempts(clean, run, fixed_names))
     if was_abandoned and run.exit_code == 0:
         warnings.append(f"the program exited with 0, although {pattern} never got its response")
-    if writes.repeated and not faulted.over_rest and pattern in writes.repeated:
-        warnings.append(f"a write happened twice: {_name(writes.repeated)}, whose retry had a new request ID")
-    elif writes.repeated:
-        warnings.append(f"a write happened twice: {_name(writes.repeated)}")
+    if twice := [write for write in writes.repeated if write.operation not in _IDEMPOTENT]:
+        cause = ", whose retry had a new request ID" if pattern in twice and not faulted.over_rest else ""
+        warnings.append(f"a write happened twice: {_name(twice)}{cause}")
     difference = suspicions.output_difference(clean, run)
     if difference:
         warnings.append("the program exited with 0, but lacks output that both clean runs printed")
@@ -96,12 +103,14 @@ def _wrong_writes(
 ) -> dict[str, list[Request]]:
     """Return the writes that break each rule, by the rule's message."""
     fixed_names = clean.fixed_names_in(run)
+    unexpected = writes.unexpected
     overwrites = []
+    if was_abandoned:
+        own = _created_before_fault(clean, run)
+        unexpected = [write for write in unexpected if write.target not in own]  # those are a clean-up
     if was_abandoned and not row.request.committed:
         target = run.attempts[0].pattern(fixed_names).target
-        overwrites = [write for write in writes.repeated if write.target == target]
-        if not _was_created_before_fault(clean, run):  # otherwise the program cleans up its own object
-            overwrites += [write for write in writes.unexpected if write.target == target]
+        overwrites = [write for write in (*writes.repeated, *unexpected) if write.target == target]
     problems = {
         "it wrote an object that it could not read": overwrites,
         "it changed an object that existed before the run": [
@@ -113,16 +122,20 @@ def _wrong_writes(
         rewritten = {write.target for write in writes.repeated}
         problems["a write is missing"] = writes.missing
         problems["it made a write that it does not make without faults"] = [
-            write for write in writes.unexpected if write.target not in rewritten
+            write for write in unexpected if write.target not in rewritten
         ]
     return problems
 
 
-def _was_created_before_fault(clean: CleanRuns, run: Run) -> bool:
-    faulted = run.attempts[0]
-    earlier = run.requests[: run.requests.index(faulted)]
-    was_written = any(request.committed and request.target == faulted.target for request in earlier)
-    return was_written and (faulted.vault, faulted.name) not in clean.seeded
+def _created_before_fault(clean: CleanRuns, run: Run) -> set[str]:
+    """Return the targets, as patterns, that the run has written up to the fault and that are not seeded."""
+    fixed_names = clean.fixed_names_in(run)
+    earlier = run.requests[: len(run.requests) - len(run.after_fault)]
+    return {
+        sent.pattern(fixed_names).target
+        for sent in earlier
+        if sent.committed and (sent.vault, sent.name) not in clean.seeded
+    }
 
 
 def _abandoned_writes(clean: CleanRuns, row: Row, first: Run, run: Run) -> list[Request]:
@@ -149,20 +162,20 @@ def _failure(run: Run, problems: dict[str, list[Request]], *, may_give_up: bool)
 def _cause(row: Row, run: Run, *, was_abandoned: bool) -> str:
     faulted = run.attempts[0]
     retries = [sent for sent in run.after_fault if str(sent) == str(faulted)]
-    if len(run.attempts) > 1 and run.exit_code is None:
+    if run.exit_code is None and len(run.attempts) > 1:
         return f"the program kept retrying {row.pattern}"
-    if was_abandoned and len(run.attempts) > 1:
-        return (
-            f"all {len(run.attempts):,} attempts of {row.pattern} failed, and the program did not stop there"
-        )
-    if was_abandoned and run.exit_code is None:
+    if run.exit_code is None and not run.after_fault:
         return f"the program neither retried {row.pattern} nor gave up"
-    if was_abandoned:
+    if was_abandoned and len(run.attempts) > 1:
+        return f"the program did not stop when all {len(run.attempts):,} attempts of {row.pattern} had failed"
+    if was_abandoned and not retries:
         return f"the program did not retry {row.pattern}"
+    if was_abandoned:
+        return f"the program did not retry {row.pattern}, or omitted a later request of that kind"
     if _was_applied(run) and retries and not retries[-1].succeeded:
         remedy = "treat that as a success" if faulted.over_rest else "retry with the same request ID"
         return f"{row.pattern} had already been applied, so its retry got {retries[-1].reason}; {remedy}"
-    if any(retry.has_response and retry.succeeded for retry in retries):
+    if run.exit_code and any(retry.has_response and retry.succeeded for retry in retries):
         return (
             f"the program failed after its retry had succeeded; it may have cached the error of {row.pattern}"
         )
@@ -196,21 +209,22 @@ def _is_other_object(faulted: Request, row: Row, fixed_names: Container[str]) ->
 
 
 def _was_abandoned(pattern: Request, baselines: Sequence[Run], run: Run, fixed_names: Container[str]) -> bool:
-    """Return whether the program got fewer real responses to this request than without this fault.
+    """Return whether the program went on, or exited, without a real response to the request."""
 
-    A write that ran needs no response if the program has looked at its object, or listed the objects, since.
-    """
-
-    def responses(each: Run) -> int:
-        return sum(sent.has_response and sent.pattern(fixed_names) == pattern for sent in each.requests)
+    def responses(requests: Sequence[Request]) -> int:
+        return sum(sent.has_response and sent.pattern(fixed_names) == pattern for sent in requests)
 
     faulted = run.attempts[0]
-    if _was_applied(run) and any(
-        sent.has_response and not sent.committed and sent.target in {faulted.target, faulted.vault}
-        for sent in run.after_fault
-    ):
+    if faulted.has_response:
         return False
-    return responses(run) < min(map(responses, baselines))
+    # A write that was applied needs no response if the program has used its object, or listed the objects.
+    seen = {sent.target for sent in run.after_fault if sent.has_response}
+    if run.exit_code == 0 and _was_applied(run) and seen & {faulted.target, faulted.vault}:
+        return False
+    expected = {responses(each.requests) for each in baselines}
+    if len(expected) > 1:  # the count varies without the fault too, as that of a poll does
+        return not responses(run.after_fault)
+    return responses(run.requests) < expected.pop()
 
 
 def _was_applied(run: Run) -> bool:

@@ -74,7 +74,9 @@ def test_wrong_writes_fail_a_run_that_exits_with_0(clean, run, reason):
         ("Set:at-0915", "Set:at-0916! Set:at-0916", False),
         ("Set:a Get:a", "Set:a Get:a! Set:a Get:a", True),
         ("Set:a Get:a", "Set:a Get:a! Delete:a Purge:a Set:a Get:a", True),
-        ("Set:a Set:a Set:a | Set:a Set:a", "Set:a! Set:a Set:a", False),
+        ("Set:a Set:a Set:a | Set:a Set:a", "Set:a! Set:a", False),
+        ("Get:a Get:a Get:a | Get:a Get:a", "Get:a!", True),
+        ("Update:a", "Update:a? Update:a", False),
     ],
 )
 def test_retries_and_varying_names_do_not_fail_a_run(clean, run, warns):
@@ -137,6 +139,8 @@ def test_a_program_may_clean_up_only_the_unreadable_object_that_it_created(clean
     assert outcome("Set:a") is Outcome.COPED
     assert outcome("Set:a", seeded=("a",)) is Outcome.FAILED
     assert outcome("Set:b") is Outcome.FAILED
+    assert "never got its response" in judged("Set:a Get:a", f"Set:a Get:a! {clean_up}").warning
+    assert judged("Set:a Get:a", f"Set:a Get:a! Get:a {clean_up}").outcome is Outcome.FAILED
 
 
 @pytest.mark.parametrize(

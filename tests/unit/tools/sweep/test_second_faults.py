@@ -61,7 +61,8 @@ def test_all_keeps_its_faults_and_thorough_has_every_one():
         ("Set:a~1", 0, Outcome.COPED, "never got its response"),
         ("Set:a~1 Set:a", 0, Outcome.COPED, "a write happened twice"),
         ("Set:a=1", 0, Outcome.COPED, "no useful deadline"),
-        ("Set:a~1 Get:a", 1, Outcome.FAILED, "exited with 1"),
+        ("Set:a~1 Get:a Delete:a", 1, Outcome.COPED, ""),
+        ("Set:a~1 Set:a", 1, Outcome.FAILED, "exited with 1"),
         ("Set:a~1", -11, Outcome.FAILED, "signal 11"),
     ],
 )
