@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from hsm_pool.tools.sweep.plan import FAULTS
 from tests.support.unprivileged_machine import MHSM, Machine, unprivileged_machine
 
 pytestmark = [
@@ -100,8 +101,9 @@ def test_a_correct_client_gets_no_failure_and_no_warning(machine, client):
     ],
 )
 def test_a_bug_is_named(machine, client, bug, row, case, message):
-    """The other rows only take time."""
-    found = findings(sweep(machine, client, bug, "--request", row))
+    """The other rows only take time. So do the other faults, unless they decide which second faults run."""
+    faults = case if case in FAULTS else "all"
+    found = findings(sweep(machine, client, bug, "--request", row, "--faults", faults))
     assert any(name.startswith(case) and message in text for name, text in found.items()), found
 
 
