@@ -43,7 +43,7 @@ BUGS = [
     (("grpc",), "new-request-id", "KeyCreate new", "late-response", "whose retry had a new request ID"),
     (("grpc",), "new-request-id", OBSOLETE, "late-response", "retry with the same request ID"),
     (("grpc",), "ignored-stream-error", "KeySign signer", "503", "KeySign signer never got its response"),
-    (("grpc",), "stream-not-reopened", "KeySign signer", "lost-request", "did not retry KeySign signer"),
+    (("grpc",), "stream-not-reopened", "KeySign signer", "slow", "did not retry KeySign signer"),
     (("grpc",), "endless-retries", PASSWORD, "outage", "it outlasted the outage"),
     (("azure",), "blind-retry", "KeyCreate new", "lost-response", "a write happened twice"),
     (("azure",), "404-after-delete", OBSOLETE, "lost-response", "had already been applied"),
