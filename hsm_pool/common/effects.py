@@ -8,8 +8,11 @@ call :func:`record_change`. ``tests/integration/cli/rejected_commands`` finds a 
 from __future__ import annotations
 
 import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 _has_changed = False  # without a lock, which a fork could inherit in the locked state
+_are_files_disposable = False
 
 
 def record_change() -> None:
@@ -19,8 +22,23 @@ def record_change() -> None:
 
 def record_local_change() -> None:
     """Record a change of a file or process, unless it is the work of a server in a background thread."""
-    if threading.current_thread() is threading.main_thread():
+    if threading.current_thread() is threading.main_thread() and not _are_files_disposable:
         record_change()
+
+
+@contextmanager
+def disposable_files() -> Iterator[None]:
+    """Ignore the local changes of a block that writes only temporary files or caches.
+
+    Changes of a pool are still recorded.
+    """
+    global _are_files_disposable
+    previous = _are_files_disposable
+    _are_files_disposable = True
+    try:
+        yield
+    finally:
+        _are_files_disposable = previous
 
 
 def has_changed() -> bool:

@@ -47,6 +47,7 @@ from hsm_pool.client.audit_records import ReportDamage, parse_records
 from hsm_pool.client.errors import PoolUnreachable
 from hsm_pool.client.pool import Pool
 from hsm_pool.client.transport.outages import Outages
+from hsm_pool.common import effects
 from hsm_pool.common.audit.audit_record import TOKEN_PREFIX, AuditRecord
 from hsm_pool.data_directory import node_settings
 from hsm_pool.data_directory.pool_files import MACHINE_FORMAT
@@ -343,7 +344,7 @@ def verify(
     if directory is not None:
         result = _verify(directory, checkpoints, owner_root, known_lost, common)
     else:
-        with tempfile.TemporaryDirectory(prefix="mhsm-audit-") as scratch:
+        with tempfile.TemporaryDirectory(prefix="mhsm-audit-") as scratch, effects.disposable_files():
             output = Path(scratch) / "export"
             _export(output, "read", common)
             result = _verify(output, checkpoints, owner_root, known_lost, common)

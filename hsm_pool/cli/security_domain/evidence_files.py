@@ -19,6 +19,7 @@ from hsm_pool.cli.common.input_files import errors_for_file, read_bounded
 from hsm_pool.cli.common.options import EXISTING_FILE, collect, combine
 from hsm_pool.cli.common.terminal import warn
 from hsm_pool.client.connection import NoConnection, load_connection
+from hsm_pool.common import effects
 from hsm_pool.data_directory import pool_files
 from hsm_pool.errors import EvidenceRefused
 from hsm_pool.partition.attestation import admission_policy as admission
@@ -239,7 +240,7 @@ def _published_versions(repository: Path) -> dict[bytes, int]:
     from hsm_pool.partition.firmware.update import FirmwareSource
     from hsm_pool.tools.firmware_repository import Repository
 
-    with tempfile.TemporaryDirectory() as state:
+    with tempfile.TemporaryDirectory() as state, effects.disposable_files():
         source = FirmwareSource(repository, Path(state), Repository(repository).root())
         source.refresh_offline_copy()
         _warn_if_expired(repository)

@@ -22,6 +22,7 @@ from hsm_pool.cli.pool.programs.dotenv_format import dotenv_line
 from hsm_pool.client.azure.azure_environment import AZ_DIRECTORY, VAULT_DOMAIN, variables
 from hsm_pool.client.azure.proxy_settings import OUTER_PROXY, https_variable
 from hsm_pool.client.connection import Connection, NoClient, NotAClientDirectory, RestConnection, load_running
+from hsm_pool.common import effects
 from hsm_pool.data_directory import development_client
 from hsm_pool.errors import InvalidField, MHSMError, VaultNotFound
 
@@ -93,9 +94,10 @@ def env(
         _require_vault(connection, vault)
     if proxy:
         _, gateway = cloud_options.running_gateway(data_dir)
-        changes = cloud_options.prepare_environment(
-            connection, gateway, principal, credential, vault, identity
-        )
+        with effects.disposable_files():  # each run creates or refreshes the sign-in files
+            changes = cloud_options.prepare_environment(
+                connection, gateway, principal, credential, vault, identity
+            )
         found, unset = changes.variables, changes.unset
     else:
         found, unset = variables(connection, rest, vault), ()

@@ -1,4 +1,4 @@
-"""A valid command line for each command that changes a pool or writes several files.
+"""A valid command line for each command that changes a pool, writes several files, or changes nothing.
 
 A case is a list of lines. The last one is tested, and the others prepare it. ``{name}`` and ``{guid}`` are
 new each time, ``{ports[N]}`` are free ports, and ``{inputs}`` has the files of ``outage_table.write_inputs``.
@@ -138,31 +138,79 @@ REAL_POOL = [
     "mhsm down",
 ]
 """Commands that need real processes. They run in this order on one pool."""
+_IN_SHARED = [
+    *("certificate contact list", "certificate issuer list", "certificate list", "certificate list-deleted"),
+    *("key list", "key list-deleted", "secret list", "secret list-deleted"),
+]
+_ATTEST = f"mhsm attest --nonce {'0' * 32}"
+_SIGNATURE = "{name} --algorithm ES256 --file seed.yaml"
+READ_ONLY = [
+    *([f"mhsm {command} --vault shared"] for command in _IN_SHARED),
+    *([_KEY, f"mhsm key {command} {{name}}"] for command in ("show", "versions", "rotation-policy show")),
+    *([_SECRET, f"mhsm secret {command} {_IN_VAULT}"] for command in ("get", "versions")),
+    *(
+        [_PENDING, f"mhsm certificate {command} {_IN_VAULT}"]
+        for command in ("policy", "request", "show", "versions")
+    ),
+    [_ISSUER, f"mhsm certificate issuer show {_IN_VAULT}"],
+    [_KEY, "mhsm key delete {name}", "mhsm key show-deleted {name}"],
+    [_KEY, "mhsm key attestation {name} --output proof", "mhsm key verify-attestation proof"],
+    [
+        _KEY,
+        f"mhsm crypto sign {_SIGNATURE} --output signature",
+        f"mhsm crypto verify {_SIGNATURE} --signature signature",
+    ],
+    [_ASSIGNMENT, "mhsm role assignment show {guid}"],
+    [_ROLE, "mhsm role definition show {name}"],
+    ["mhsm role assignment list"],
+    ["mhsm role definition list"],
+    ["mhsm access report"],
+    [_ATTEST],
+    [_REPOSITORY, f"{_ATTEST} --firmware-repository repository"],
+    [_REPOSITORY, "mhsm firmware list --repository repository"],
+    ["mhsm audit query"],
+    ["mhsm audit tail"],
+    ["mhsm audit verify"],
+    ["mhsm audit export --output export", "mhsm audit verify export"],
+    ["mhsm audit verify-proof seed.yaml"],
+    [_BACKUP, "mhsm backup check --from backup"],
+    ["mhsm backup status"],
+    ["mhsm ceremony list"],
+    ["mhsm ceremony verify seed.yaml"],
+    ["mhsm clock show"],
+    ["mhsm compat report"],
+    ["mhsm fault list"],
+    ["mhsm payment send NC"],
+    ["mhsm payment status"],
+    ["mhsm payment transcript"],
+    ["mhsm pools"],
+    [f"{_DOMAIN} check-share --security-domain {{inputs}}/domain {_OFFICER_KEY}"],
+    [f"{_DOMAIN} plan {_OFFICERS}"],
+    [f"{_DOMAIN} status"],
+    ["mhsm status"],
+    ["mhsm vault list"],
+    ["mhsm vault show shared"],
+]
+"""Commands that change nothing, so that each of their failures is definite."""
+READ_ONLY_ON_REAL_POOL = [
+    "mhsm env",
+    "mhsm env --proxy",
+    "mhsm env --proxy --as reader",
+    "mhsm policy report",
+    "mhsm region status",
+    "mhsm region wait",
+]
 WITHOUT_CASE = {
-    "changes nothing, or writes one file as its last step": (
-        "mhsm access report, mhsm attest, mhsm audit prove, mhsm audit query, mhsm audit tail, "
-        "mhsm audit verify, mhsm audit verify-proof, mhsm backup check, mhsm backup status, "
-        "mhsm ceremony list, mhsm ceremony verify, mhsm certificate contact list, "
-        "mhsm certificate download, mhsm certificate issuer list, mhsm certificate issuer show, "
-        "mhsm certificate list, mhsm certificate list-deleted, mhsm certificate policy, "
-        "mhsm certificate request, mhsm certificate show, mhsm certificate versions, mhsm clock show, "
-        "mhsm compat report, mhsm crypto decrypt, mhsm crypto encrypt, mhsm crypto random, "
-        "mhsm crypto sign, mhsm crypto unwrap, mhsm crypto verify, mhsm crypto wrap, mhsm env, mhsm events, "
-        "mhsm fault list, mhsm firmware build, mhsm firmware list, mhsm help, mhsm key attestation, "
-        "mhsm key attestation-token, mhsm key list, mhsm key list-deleted, mhsm key new-release-policy, "
-        "mhsm key public-key, mhsm key release, mhsm key rotation-policy show, mhsm key secure-unwrap, "
-        "mhsm key secure-wrap, mhsm key show, mhsm key show-deleted, mhsm key verify-attestation, "
-        "mhsm key versions, mhsm openapi, mhsm payment component create, mhsm payment send, "
-        "mhsm payment status, mhsm payment transcript, mhsm policy report, mhsm pools, mhsm region status, "
-        "mhsm region wait, mhsm role assignment list, mhsm role assignment show, mhsm role definition list, "
-        "mhsm role definition show, mhsm secret get, mhsm secret list, mhsm secret list-deleted, "
-        "mhsm secret versions, mhsm security-domain check-share, mhsm security-domain plan, "
-        "mhsm security-domain restore-blob, mhsm security-domain status, mhsm status, mhsm token, "
-        "mhsm vault list, mhsm vault show, mhsm-fabric history, mhsm-fabric status"
+    "writes one file as its last step": (
+        "mhsm audit prove, mhsm certificate download, mhsm crypto decrypt, mhsm crypto encrypt, "
+        "mhsm crypto random, mhsm crypto sign, mhsm crypto unwrap, mhsm crypto wrap, mhsm firmware build, "
+        "mhsm key attestation, mhsm key attestation-token, mhsm key new-release-policy, "
+        "mhsm key public-key, mhsm key release, mhsm key secure-unwrap, mhsm key secure-wrap, mhsm openapi, "
+        "mhsm payment component create, mhsm security-domain restore-blob, mhsm token"
     ),
     "makes one change, for which the in-process pool is not set up": (
-        "mhsm backup cancel, mhsm certificate merge, mhsm client renew, mhsm compat clear, mhsm region add, "
-        "mhsm region cut-link, mhsm region lag, mhsm region lose, mhsm region remove, "
+        "mhsm backup cancel, mhsm certificate merge, mhsm client renew, mhsm compat clear, mhsm events, "
+        "mhsm region add, mhsm region cut-link, mhsm region lag, mhsm region lose, mhsm region remove, "
         "mhsm region restore-link, mhsm region start, mhsm region stop, mhsm reset, mhsm-fabric rollback"
     ),
     "works in steps, and keeps those that have succeeded": (
@@ -172,6 +220,8 @@ WITHOUT_CASE = {
         "mhsm chaos, mhsm console, mhsm demo, mhsm pkcs11 serve, mhsm pkcs11 stdio, mhsm pytest-server, "
         "mhsm rehearse, mhsm run, mhsm vault run, mhsm-fabric serve"
     ),
+    "has no --json": "mhsm help",
+    "changes nothing, and does not use ``effects``": "mhsm-fabric history, mhsm-fabric status",
     "is an alias": ("mhsm fabric, mhsm officers make"),
 }
 """The full name of each other command, by reason."""

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from hsm_pool.cli.common.exit_codes import UNREACHABLE
+from hsm_pool.cli.common.exit_codes import UNREACHABLE, USAGE
 from hsm_pool.cli.pool.up import pool_start, supervisor_launcher
 from hsm_pool.data_directory import cloud_settings
 from hsm_pool.node.files import inventory, table
@@ -127,8 +127,8 @@ def check(begin, pool_state=dict):
 
 def test_every_command_has_a_case_or_a_reason():
     commands = {name for program, group in GROUPS.items() for name in command_names(group, program)}
-    commands -= set(map(name_of, [[cases.UP], *cases.NEW_POOL, *cases.ACTIVE_POOL]))
-    commands -= {name_of([line]) for line in cases.REAL_POOL}
+    commands -= set(map(name_of, [[cases.UP], *cases.NEW_POOL, *cases.ACTIVE_POOL, *cases.READ_ONLY]))
+    commands -= {name_of([line]) for line in (*cases.REAL_POOL, *cases.READ_ONLY_ON_REAL_POOL)}
     exempt = [name for names in cases.WITHOUT_CASE.values() for name in names.split(", ")]
     assert sorted(exempt) == sorted(commands), f"add a case or a reason to {cases.__file__}"
 
@@ -200,6 +200,14 @@ def test_a_rejected_command_changes_nothing(case, active_pool, make_api_pool, in
         end_work(pool, case)
         if pool is not active_pool:
             pool.down()
+
+
+@pytest.mark.parametrize("case", cases.READ_ONLY, ids=name_of)
+def test_a_read_only_command_fails_definitely(case, active_pool, inputs, prepare, monkeypatch):
+    monkeypatch.setenv("MHSM_DATA_DIR", str(active_pool.directory))
+    ended = run(prepare(case, inputs=inputs), DeniedOutput())
+    assert ended.exit_code not in {0, USAGE}, ended.stderr
+    assert ended.is_definite, ended.stderr
 
 
 def test_a_failure_after_an_earlier_request_is_not_definite(active_pool, prepare, monkeypatch):
@@ -307,9 +315,11 @@ def test_a_real_pool_starts_again_after_a_start_that_failed_on_an_option(make_po
 
 @pytest.mark.pool
 @pytest.mark.full
-def test_commands_that_act_on_processes_are_not_definite_afterwards(make_pool, monkeypatch):
+def test_commands_on_a_real_pool_are_definite_unless_they_have_acted(make_pool, monkeypatch):
     pool = make_pool(options=("--activate",))
     monkeypatch.setenv("MHSM_DATA_DIR", str(pool.directory))
     assert run(shlex.split("mhsm fault hold no-such-fault")).is_definite
+    for line in cases.READ_ONLY_ON_REAL_POOL:
+        assert run(shlex.split(line), DeniedOutput()).is_definite, line
     for line in cases.REAL_POOL:
         assert not run(shlex.split(line), DeniedOutput()).is_definite, line
