@@ -18,7 +18,7 @@ import pytest
 import structlog
 
 from hsm_pool.client import calls
-from hsm_pool.client.transport import channels, hedging
+from hsm_pool.client.transport import channels, handshakes, hedging
 from hsm_pool.common import logs
 from hsm_pool.node.provisioning import pki
 from tests.selection import is_full, is_last_of_group, is_soak
@@ -198,6 +198,7 @@ def no_hedging() -> Iterator[None]:
         for kind in ("read", "crypto"):
             patch.setitem(calls.ATTEMPT_SECONDS, kind, SECONDS_MIN)
         patch.setattr(channels, "OPTIONS", CHANNEL_OPTIONS)
+        patch.setattr(handshakes, "_LAG_SECONDS_MAX", SECONDS_MIN)
         yield
 
 

@@ -20,6 +20,7 @@ from hsm_pool.client.errors import CallIndefinite, NoResponse, PoolClosed, for_r
 from hsm_pool.client.fields import PoolOptions
 from hsm_pool.client.transport import channels, outages, streamed_calls
 from hsm_pool.client.transport.async_call_stream import AsyncCallStream
+from hsm_pool.client.transport.handshakes import Handshakes
 from hsm_pool.client.transport.hedged_call import HEALTH_SECONDS, Balancer, HealthCheck, HedgedCall, Send
 from hsm_pool.client.transport.token_cache import DEFAULT_SCOPE, Credential, Metadata, TokenCache
 from hsm_pool.errors import MHSMError, NotFresh, Unauthenticated
@@ -80,6 +81,9 @@ class AsyncPool(AsyncMethods):
             connection, client, token, _channel_opener, has_credential=credential is not None
         )
         self._channels: list[grpc.aio.Channel] = []
+        self._handshakes = Handshakes(
+            partial(_connect, self._channels), range(len(connection.partitions)) if partition is None else ()
+        )
         self._stubs: dict[tuple[Any, int], Any] = {}
         self._loop: asyncio.AbstractEventLoop | None = None
         self._process_id = 0
@@ -142,13 +146,16 @@ class AsyncPool(AsyncMethods):
         The responses are in the order of the requests.
         """
         self._check_loop()
-        await self._wait_for_token(self._timeout_seconds or CALL_SECONDS["crypto"])
+        seconds = await self._wait_for_token(self._timeout_seconds or CALL_SECONDS["crypto"])
         index = partition if partition is not None else self._pinned or 0
+        await self._wait_for_connection(index, seconds)
         stream = self._stub(stubs.crypto_service, index).StreamOperations(
             map(key_names.with_resource_name, requests), metadata=self._metadata()
         )
+        responses = aiter(stream)
         try:
-            async for response in stream:
+            # The shield keeps gRPC from replacing the caller's cancellation; see _result_of.
+            while (response := await asyncio.shield(anext(responses, None))) is not None:
                 yield response
         except grpc.RpcError as error:
             failure = for_read(from_rpc(error))
@@ -177,7 +184,7 @@ class AsyncPool(AsyncMethods):
                 )
             self._loop = loop
             self._process_id = os.getpid()
-            self._channels = [open_channel() for open_channel in self._channel_openers]
+            self._channels += [open_channel() for open_channel in self._channel_openers]
             if self._tokens:
                 self._tokens.loop = loop
         elif self._process_id != os.getpid():
@@ -232,7 +239,7 @@ class AsyncPool(AsyncMethods):
                     if isinstance(step, Send):
                         index = step.index
                         if hedged_call.allows_parallel:
-                            pending[self._begin(call, step)] = index
+                            pending[await self._begin(call, step)] = index
                             continue
                         result = await self._attempt(call, index, step.seconds, streamed=hedged_call.streamed)
                     elif not pending:
@@ -286,6 +293,13 @@ class AsyncPool(AsyncMethods):
         self._tokens.require_token(request)
         return deadline - real_clock.monotonic()
 
+    async def _wait_for_connection(self, index: int, seconds: float) -> float:
+        """Wait for a handshake in progress. Return what is left of ``seconds``."""
+        deadline = real_clock.monotonic() + seconds
+        while pause := self._handshakes.pause(index, deadline):
+            await _wait_for_first((), pause)
+        return deadline - real_clock.monotonic()
+
     def _is_streamed(self, call: Call[Any]) -> bool:
         return self._streaming and streamed_calls.is_streamable(call)
 
@@ -309,9 +323,10 @@ class AsyncPool(AsyncMethods):
 
     async def _unary(self, call: Call[T], index: int, seconds: float) -> T:
         method = getattr(self._stub(call.stub, index), call.method)
+        seconds = await self._wait_for_connection(index, seconds)
         try:
-            response = await method(
-                call.request, timeout=real_clock.RpcTimeout(seconds), metadata=self._metadata()
+            response = await _result_of(
+                method(call.request, timeout=real_clock.RpcTimeout(seconds), metadata=self._metadata())
             )
         except grpc.RpcError as error:
             raise call.failed(error) from None
@@ -342,8 +357,9 @@ class AsyncPool(AsyncMethods):
         task = asyncio.current_task()
         return self._closed and not (task and task.cancelling())
 
-    def _begin(self, call: Call[T], step: Send) -> asyncio.Future[T]:
-        pending = asyncio.ensure_future(self._unary(call, step.index, step.seconds))
+    async def _begin(self, call: Call[T], step: Send) -> asyncio.Future[T]:
+        waited = step.connect_seconds - await self._wait_for_connection(step.index, step.connect_seconds)
+        pending = asyncio.ensure_future(self._unary(call, step.index, step.seconds - waited))
         # Retrieve the exception, or asyncio logs it when the attempt is abandoned.
         pending.add_done_callback(lambda done: done.cancelled() or done.exception())
         return pending
@@ -371,6 +387,30 @@ class AsyncPool(AsyncMethods):
 
 def _channel_opener(*arguments: Any, **options: Any) -> Callable[[], grpc.aio.Channel]:
     return partial(grpc.aio.secure_channel, *arguments, **options)
+
+
+def _connect(opened: list[grpc.aio.Channel], index: int) -> grpc.ChannelConnectivity:
+    if not opened:
+        raise PoolClosed
+    try:
+        return opened[index].get_state(try_to_connect=True)
+    except grpc.aio.UsageError:
+        raise PoolClosed from None
+
+
+async def _result_of(rpc: Any) -> Any:
+    """Await a unary RPC, and pass the caller's cancellation on unchanged.
+
+    A cancelled grpc.aio call raises a new CancelledError. anyio would not recognise that as its own timeout.
+    """
+    ended = asyncio.Event()
+    rpc.add_done_callback(lambda _: ended.set())
+    try:
+        await ended.wait()
+    except asyncio.CancelledError:
+        rpc.cancel()
+        raise
+    return await rpc
 
 
 class _Sleeper:

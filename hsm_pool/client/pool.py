@@ -20,7 +20,7 @@ from hsm_pool.client.connection import Connection, load_running
 from hsm_pool.client.errors import PoolClosed, for_read, from_rpc
 from hsm_pool.client.fields import PoolOptions
 from hsm_pool.client.methods import Methods
-from hsm_pool.client.transport import channels, green_threads, outages, streamed_calls
+from hsm_pool.client.transport import channels, green_threads, handshakes, outages, streamed_calls
 from hsm_pool.client.transport.call_stream import CallStream
 from hsm_pool.client.transport.hedged_call import HEALTH_SECONDS, Balancer, HealthCheck, HedgedCall, Send
 from hsm_pool.client.transport.token_cache import (
@@ -102,6 +102,7 @@ class Pool(Methods):
         if self._credential is not None:
             self._tokens = TokenCache(self._credential, self._credential_scope)
         self._channels: list[grpc.Channel] = self._open_channels(grpc.secure_channel)
+        self._handshakes = handshakes.for_channels(self._channels, is_pinned=self._pinned is not None)
         self._stubs: dict[tuple[Any, int], Any] = {}
         self._streams = [CallStream() for _ in self._channels]
         self._unqueued: list[None] = []
@@ -187,8 +188,9 @@ class Pool(Methods):
                 "a gRPC stream would block all greenlets; use the batch methods, or with gevent, "
                 "call grpc.experimental.gevent.init_gevent() before creating the Pool"
             )
-        self._wait_for_token(self._timeout_seconds or CALL_SECONDS["crypto"])
+        seconds = self._wait_for_token(self._timeout_seconds or CALL_SECONDS["crypto"])
         index = partition if partition is not None else self._pinned or 0
+        self._handshakes.wait(index, seconds)
         stream = self._start(
             self._stub(stubs.crypto_service, index).StreamOperations,
             map(key_names.with_resource_name, requests),
@@ -322,6 +324,7 @@ class Pool(Methods):
 
     def _unary(self, call: Call[T], index: int, seconds: float) -> T:
         method = getattr(self._stub(call.stub, index), call.method)
+        seconds = self._handshakes.wait(index, seconds)
         return self._receive(
             call,
             lambda: self._start(
@@ -335,10 +338,11 @@ class Pool(Methods):
         This takes twice the CPU time of a blocking RPC (:meth:`_unary`).
         """
         method = getattr(self._stub(call.stub, step.index), call.method)
+        waited = step.connect_seconds - self._handshakes.wait(step.index, step.connect_seconds)
         pending = self._start(
             method.future,
             call.request,
-            timeout=real_clock.RpcTimeout(step.seconds),
+            timeout=real_clock.RpcTimeout(step.seconds - waited),
             metadata=self._metadata(),
         )
         pending.add_done_callback(lambda _: end(step.index))

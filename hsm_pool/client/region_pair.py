@@ -19,10 +19,10 @@ from hsm_pool.client import real_clock, region_files, stubs
 from hsm_pool.client.builders import testing_calls
 from hsm_pool.client.calls import ATTEMPT_SECONDS, Call, partition_status
 from hsm_pool.client.connection import Connection, NoConnection, load_running
-from hsm_pool.client.errors import CallIndefinite, ClientError
+from hsm_pool.client.errors import CallIndefinite, ClientError, PoolUnreachable
 from hsm_pool.client.messages import message
 from hsm_pool.client.region_files import ControlFailed, Observation, RegionFiles, condition
-from hsm_pool.client.transport import channels
+from hsm_pool.client.transport import channels, handshakes
 from hsm_pool.client.waiting import wait_until
 from hsm_pool.common import durations, timestamps
 from hsm_pool.common.azure import region
@@ -457,14 +457,14 @@ def _send(directory: Path, call: Call[T], partition: int | None = None) -> T:
     with ExitStack() as stack:
         for channel in opened:
             stack.enter_context(channel)
-        if partition is not None:
-            opened = [opened[partition]]
-        for channel in opened:
+        connecting = handshakes.for_channels(opened)
+        for index in range(len(opened)) if partition is None else [partition]:
             try:
-                method = getattr(call.stub(channel), call.method)
-                return call.parse(
-                    method(call.request, timeout=real_clock.RpcTimeout(ATTEMPT_SECONDS[call.kind]))
-                )
+                method = getattr(call.stub(opened[index]), call.method)
+                seconds = connecting.wait(index, ATTEMPT_SECONDS[call.kind])
+                return call.parse(method(call.request, timeout=real_clock.RpcTimeout(seconds)))
+            except PoolUnreachable as error:
+                failure: MHSMError = error
             except grpc.RpcError as error:
                 failure = call.failed(error)
             if not isinstance(failure, AvailabilityError | ClientError | PoolLocked):

@@ -25,8 +25,9 @@ OPTIONS = (
     ("grpc.enable_retries", 0),
     *keepalive.CLIENT,
     ("grpc.initial_reconnect_backoff_ms", 50),
-    # This also limits the TLS handshake, so it must be long enough for a busy machine.
-    ("grpc.min_reconnect_backoff_ms", 1_000),
+    # Despite its name, this is the timeout of a handshake. Calls give up sooner; see handshakes.py.
+    # If packets are dropped, the keepalive's TCP timeout ends the attempt, so the next one is not delayed.
+    ("grpc.min_reconnect_backoff_ms", 20_000),
     ("grpc.max_reconnect_backoff_ms", 500),
     ("grpc.use_local_subchannel_pool", 1),
     ("grpc.max_receive_message_length", limits.MESSAGE_BYTES_MAX),

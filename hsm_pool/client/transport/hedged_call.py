@@ -48,6 +48,8 @@ class Send:
 
     index: int
     seconds: float
+    connect_seconds: float
+    """How many of these seconds the client may wait for a new connection."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -181,13 +183,13 @@ class HedgedCall:
             self._in_flight[index] = now
             if self.allows_parallel:
                 self._not_before = now + delay
-            else:
-                delay *= 2**self._shortened
-                if self._attempts.mutation:
-                    delay = max(delay, _SEQUENTIAL_MUTATION_DELAY_SECONDS_MIN)
-                self._short = self._is_cancellable and delay < seconds and self._may_cancel_after(delay)
-                seconds = delay if self._short else seconds
-            return Send(index, seconds)
+                return Send(index, seconds, min(seconds, delay))
+            delay *= 2**self._shortened
+            if self._attempts.mutation:
+                delay = max(delay, _SEQUENTIAL_MUTATION_DELAY_SECONDS_MIN)
+            self._short = self._is_cancellable and delay < seconds and self._may_cancel_after(delay)
+            seconds = delay if self._short else seconds
+            return Send(index, seconds, seconds)
 
     def record_response(self, index: int, now: float) -> None:
         """Record a successful response, which completes the call."""

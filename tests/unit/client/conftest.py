@@ -12,7 +12,7 @@ import pytest
 from hsm_pool.client import calls
 from hsm_pool.client.aio import AsyncPool
 from hsm_pool.client.pool import Pool
-from hsm_pool.client.transport import channels, hedged_call, hedging
+from hsm_pool.client.transport import channels, handshakes, hedged_call, hedging
 from tests.support.running_pool import CHANNEL_OPTIONS
 from tests.unit.client.protocol_server import Servers
 
@@ -27,6 +27,7 @@ def running_servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server
 @pytest.fixture
 def servers(running_servers: Servers, monkeypatch: pytest.MonkeyPatch) -> Iterator[Servers]:
     monkeypatch.setattr(channels, "OPTIONS", CHANNEL_OPTIONS)
+    monkeypatch.setattr(handshakes, "_LAG_SECONDS_MAX", 60.0)
     running_servers.reset()
     yield running_servers
     for partition in running_servers.partitions:

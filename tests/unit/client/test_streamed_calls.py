@@ -150,7 +150,7 @@ def test_a_late_call_is_hedged(streaming: Open, first: Partition, monkeypatch: p
     def shorten_only_at_first(hedged_call: HedgedCall, now: float) -> Send | HealthCheck | float:
         """Keep the healthy partitions from timing out, which would leave only the one that hangs."""
         step = next_step(hedged_call, now)
-        return Send(step.index, 60.0) if isinstance(step, Send) and step.index != 0 else step
+        return Send(step.index, 60.0, 60.0) if isinstance(step, Send) and step.index != 0 else step
 
     def sign_in_turn() -> bool:
         assert {call("sign", *SIGN) for _ in range(3 * (STAYS_MAX + 1))} == {b"digest"}
