@@ -67,8 +67,8 @@ _CHANNEL_OPTIONS: Final = (
     ("grpc.dns_min_time_between_resolutions_ms", 2_000),
     # A restarted partition is seen within about one round.
     ("grpc.initial_reconnect_backoff_ms", 100),
-    # This also bounds how long a TLS handshake may take: not too short for a busy machine.
-    ("grpc.min_reconnect_backoff_ms", 1000),
+    # The timeout of a handshake. It ends just before a poll's, so that a paused partition is UNAVAILABLE.
+    ("grpc.min_reconnect_backoff_ms", int(900 * CALL_SECONDS)),
     ("grpc.max_reconnect_backoff_ms", 1000),
 )
 

@@ -55,8 +55,8 @@ _DELETE = rpc_pb2.Event.DELETE
 CHANNEL_OPTIONS = (
     ("grpc.enable_retries", 0),
     *keepalive.ETCD,  # call deadlines and watch stall detection notice a stuck member sooner
-    # This also bounds how long a TLS handshake may take: not too short for a busy machine.
-    ("grpc.min_reconnect_backoff_ms", 1_000),
+    # The timeout of a handshake, which needs two round trips where a call needs one.
+    ("grpc.min_reconnect_backoff_ms", int(2_000 * CALL_SECONDS)),
     ("grpc.initial_reconnect_backoff_ms", 50),
     ("grpc.max_reconnect_backoff_ms", 300),
     ("grpc.use_local_subchannel_pool", 1),

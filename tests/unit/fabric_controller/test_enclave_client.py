@@ -46,6 +46,7 @@ from fabric_controller.observe import (
 from fabric_controller.settings import parse
 from fabric_controller.work import FIRMWARE_VERSION_MAX, INCARNATION_MAX, Verb
 from mhsm.enclave.v1 import enclave_pb2
+from tests.support.slow_link import slow_link
 
 pytestmark = pytest.mark.slow
 
@@ -248,6 +249,17 @@ _CHANNEL_OPTIONS = tuple(
     (dict(enclave_client._CHANNEL_OPTIONS) | {"grpc.min_reconnect_backoff_ms": 60_000}).items()
 )
 """The controller's options, with a longer timeout for the TLS handshake."""
+
+
+_PRODUCT_OPTIONS = enclave_client._CHANNEL_OPTIONS
+
+
+@pytest.mark.full
+def test_a_partition_is_reached_over_a_slow_link(partitions, tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(enclave_client, "_CHANNEL_OPTIONS", _PRODUCT_OPTIONS)
+    with slow_link(f"127.0.0.1:{partitions.start(_refuse)}", 0.55) as endpoint:
+        observed = _observe(partitions, [int(endpoint.rpartition(":")[2])], tmp_path)
+    assert observed == {0: Failure("FAILED_PRECONDITION")}
 
 
 @pytest.fixture(autouse=True)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import threading
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 
 import pytest
 
@@ -16,6 +17,7 @@ from hsm_pool.common.settings import StoreSettings
 from hsm_pool.partition.store import etcd_client
 from hsm_pool.partition.store.etcd_client import Committed, EtcdClient, EtcdError, Rejected
 from mhsm.etcd.v3 import rpc_pb2, rpc_pb2_grpc
+from tests.support.slow_link import slow_link
 from tests.support.thread_limit import no_new_threads
 from tests.unit.partition.store.etcd_member import running_etcd
 
@@ -118,6 +120,17 @@ def test_permanent_rejection_is_distinguished_from_an_unknown_outcome(client: Et
 def test_the_largest_merge_from_another_region_fits_one_transaction(client: EtcdClient) -> None:
     assert isinstance(client.transact(None, None, {"merge": bytes(limits.MERGE_BYTES_MAX)}), Committed)
     client.transact(None, None, {}, ["merge"])
+
+
+@pytest.mark.full
+def test_a_member_is_reached_over_a_slow_link(store: StoreSettings) -> None:
+    with (
+        slow_link(store.endpoints[0], 0.6) as endpoint,
+        contextlib.closing(EtcdClient(replace(store, endpoints=(endpoint,)))) as client,
+    ):
+        with contextlib.suppress(EtcdError):  # the handshake outlasts this call
+            client.member_status(0)
+        assert client.member_status(0).version
 
 
 def test_keepalive_pings_respect_etcds_limits() -> None:
