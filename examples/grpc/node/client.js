@@ -30,12 +30,12 @@ function withToken(read, target, token) {
     grpc.credentials.createSsl(read("mhsm-ca.crt")),
     grpc.credentials.createFromMetadataGenerator((_, callback) => callback(null, headers)),
   );
-  return { target, credentials, options: JSON.parse(read("mhsm-grpc.json")).grpc_js_hedging_options };
+  return { target, credentials, options: JSON.parse(read("mhsm-grpc.json")).grpc_js_short_keepalive_options };
 }
 
 // Returns the channel arguments for all partitions, from the data directory.
 function withCertificate(read) {
-  const { target, grpc_js_hedging_options: options } = JSON.parse(read("connection.json")).grpc;
+  const { target, grpc_js_short_keepalive_options: options } = JSON.parse(read("connection.json")).grpc;
   const credentials = grpc.credentials.createSsl(
     read("pki/client-ca.crt"),
     read("clients/application.key"),

@@ -42,7 +42,7 @@ def connect(directory: Path) -> grpc.Channel:
             (directory / "clients/application.key").read_bytes(),
             (directory / "clients/application.crt").read_bytes(),
         )
-    options = {**settings["channel_options"], "grpc.service_config": json.dumps(settings["service_config"])}
+    options = settings["grpcio_short_keepalive_options"]  # for a link that responds within 0.5 s
     return grpc.secure_channel(target, credentials, list(options.items()))
 
 

@@ -23,6 +23,9 @@ _KEEPALIVE: Final = keepalive.options(
     tcp_timeout_ms=_KEEPALIVE_TIMEOUT_MS,
     while_idle=True,
 )
+_SHORT_KEEPALIVE_TIME_MS: Final = 250
+_SHORT_KEEPALIVE_TIMEOUT_MS: Final = 500
+"""With these two, a client leaves a paused partition within 1 s. Go and Java ping at most every 10 s."""
 _RECONNECT_BACKOFF_MAX_MS: Final = 1_000
 """The maximum delay between reconnection attempts. It is short because, during a rolling update, a client
 must reconnect to a restarted partition before the next one is taken out of service.
@@ -75,6 +78,12 @@ _GRPC_JS_SERVICE_CONFIG: Final = {
 _GRPC_GO_SERVICE_CONFIG: Final = _SERVICE_CONFIG | {
     # With round_robin, every worker of a client soon waits for a paused partition. 10 is the largest count.
     "loadBalancingConfig": [{"least_request_experimental": {"choiceCount": 10}}, {"round_robin": {}}],
+}
+
+_GRPC_JAVA_LEAST_REQUEST_CONFIG: Final = _SERVICE_CONFIG | {
+    # The Java example registers this policy. grpc-java's own has no health checks, and so would prefer a
+    # drained partition, which responds fastest.
+    "loadBalancingConfig": [{"health_checked_least_request": {"choiceCount": 10}}, {"round_robin": {}}],
 }
 
 _HEDGED_METHODS: Final = {
@@ -140,6 +149,19 @@ def grpc_settings(partitions: Sequence[Mapping[str, Any]], name: str = "") -> di
         "channel_options": options,
         "grpc_js_options": grpc_js_options,
         "grpc_go_service_config": _GRPC_GO_SERVICE_CONFIG,
+        "grpc_java_least_request_config": _GRPC_JAVA_LEAST_REQUEST_CONFIG,
+        "grpcio_short_keepalive_options": {
+            **options,
+            "grpc.service_config": json.dumps(_SERVICE_CONFIG),
+            "grpc.keepalive_time_ms": _SHORT_KEEPALIVE_TIME_MS,
+            "grpc.http2.ping_timeout_ms": _SHORT_KEEPALIVE_TIMEOUT_MS,
+        },
+        "grpc_js_short_keepalive_options": {
+            **grpc_js_options,
+            "grpc.keepalive_time_ms": _SHORT_KEEPALIVE_TIME_MS,
+            "grpc.keepalive_timeout_ms": _SHORT_KEEPALIVE_TIMEOUT_MS,
+        },
+        # The next two fields remain for existing clients. Hedging adds load to a pool that is already slow.
         # Hedging has no backoff, so a call would use up its attempts at once while no partition is healthy.
         "grpc_java_service_config": _with_hedging(_SERVICE_CONFIG, waitForReady=True),
         "grpc_js_hedging_options": {
@@ -163,6 +185,12 @@ def single_port_settings(port: int) -> dict[str, Any]:
         "token_target": endpoint,
         "service_config": retries,
         "grpc_go_service_config": retries,
+        "grpc_java_least_request_config": retries,
+        "grpcio_short_keepalive_options": {
+            **settings["channel_options"],
+            "grpc.service_config": json.dumps(retries),
+        },
+        "grpc_js_short_keepalive_options": settings["grpc_js_options"],
         "grpc_java_service_config": retries,
         "grpc_js_hedging_options": settings["grpc_js_options"],
     }

@@ -8,6 +8,7 @@ import shlex
 import shutil
 import subprocess
 from contextlib import closing
+from datetime import datetime
 from pathlib import Path
 
 import pytest
@@ -79,7 +80,40 @@ def test_a_request_above_the_default_retry_buffer_is_retried(examples, patchable
     shell(LARGE_REQUESTS[language], examples, data=data)
 
 
-@pytest.mark.parametrize("language", ["node", "go", "java"])
+def sign_with_fault(examples, pool, language, key, **fault):
+    """Sign with an example. Return its result, and the time of each request that met the fault."""
+    pool.await_states(["SERVING"] * 3)
+    data = str(pool.directory)
+    query = ("audit", "query", "--json", "--operation=DrawFault", "--partition=0", "--data-dir", data)
+    earlier = set(mhsm(*query).stdout.splitlines())
+    with pool.client("administrator") as administrator:
+        administrator.add_fault(operations="KeySign", name=key, count=100, **fault)
+        command = [*COMMANDS[language], data, "sign", key, "letter.txt"]
+        ended = subprocess.run(
+            command, cwd=examples, capture_output=True, text=True, timeout=120, check=False
+        )
+        administrator.clear_faults()
+    records = map(json.loads, set(mhsm(*query).stdout.splitlines()) - earlier)
+    return ended, sorted(datetime.fromisoformat(record["time"]).timestamp() for record in records)
+
+
+@pytest.mark.parametrize("language", LANGUAGES)
+def test_each_retry_waits_for_the_delay_of_an_overloaded_pool(examples, patchable, language):
+    key = f"overloaded-{language}"
+    ended, times = sign_with_fault(examples, patchable, language, key, status=429, retry_after_seconds=1)
+    assert "RESOURCE_EXHAUSTED: OVERLOADED" in ended.stderr
+    assert len(times) == (20 if language == "node" else 5)
+    assert min(later - earlier for earlier, later in itertools.pairwise(times)) > 0.7
+
+
+@pytest.mark.parametrize("language", LANGUAGES)
+def test_a_slow_call_is_sent_only_once(examples, patchable, language):
+    ended, times = sign_with_fault(examples, patchable, language, f"slow-{language}", latency="2s")
+    assert ended.returncode == 0, ended.stderr
+    assert len(times) == 1
+
+
+@pytest.mark.parametrize("language", LANGUAGES)
 @pytest.mark.parametrize("paused", range(3))
 def test_a_paused_partition_does_not_stop_the_signatures(examples, patchable, language, paused):
     """With ``service_config``, all workers would wait for the keepalive, which takes 2 to 12 s."""

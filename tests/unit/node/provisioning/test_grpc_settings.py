@@ -78,8 +78,30 @@ def test_only_unary_calls_that_change_nothing_are_hedged():
         assert methods >= {each for each in cryptography if not each.client_streaming}
 
 
+@pytest.mark.parametrize(
+    "field",
+    [
+        "grpcio_short_keepalive_options",
+        "grpc_js_short_keepalive_options",
+        "grpc_go_service_config",
+        "grpc_java_least_request_config",
+    ],
+)
+def test_the_recommended_settings_retry_every_method_and_hedge_none(field):
+    value = grpc_settings([{"endpoint": "127.0.0.1:1"}])[field]
+    config = json.loads(value["grpc.service_config"]) if field.endswith("options") else value
+    (methods,) = config["methodConfig"]
+    assert methods.keys() == {"name", "retryPolicy"}
+    assert methods["name"] == [{}]
+
+
 def test_the_single_port_only_retries():
     published = single_port_settings(1)
+    assert published["grpc_java_least_request_config"] == published["service_config"]
+    assert published["grpc_js_short_keepalive_options"] == published["grpc_js_options"]
+    grpcio = published["grpcio_short_keepalive_options"]
+    assert published["channel_options"].items() < grpcio.items()
+    assert json.loads(grpcio["grpc.service_config"]) == published["service_config"]
     assert published["service_config"].keys() == {"methodConfig"}
     assert published["grpc_go_service_config"] == published["service_config"]
     assert published["grpc_java_service_config"] == published["service_config"]

@@ -10,6 +10,7 @@ import io.grpc.CallCredentials;
 import io.grpc.ChannelCredentials;
 import io.grpc.CompositeChannelCredentials;
 import io.grpc.Grpc;
+import io.grpc.LoadBalancerRegistry;
 import io.grpc.ManagedChannel;
 import io.grpc.Metadata;
 import io.grpc.NameResolverRegistry;
@@ -54,6 +55,7 @@ final class Channels {
                         directory.resolve("clients/application.key").toFile())
                 .build();
         NameResolverRegistry.getDefaultRegistry().register(new Ipv4ResolverProvider());
+        LoadBalancerRegistry.getDefaultRegistry().register(new LeastRequestProvider());
         return build(settings.get("target").getAsString(), tls, settings);
     }
 
@@ -61,12 +63,11 @@ final class Channels {
         var keepalive = settings.getAsJsonObject("keepalive");
         var options = settings.getAsJsonObject("channel_options");
         var serviceConfig =
-                new Gson().fromJson(settings.get("grpc_java_service_config"), new TypeToken<Map<String, ?>>() {});
+                new Gson().fromJson(settings.get("grpc_java_least_request_config"), new TypeToken<Map<String, ?>>() {});
         return Grpc.newChannelBuilder(target, credentials)
                 .overrideAuthority(settings.get("authority").getAsString()) // also the TLS server name
                 .proxyDetector(address -> null) // the pool's HTTPS proxy serves only Azure's host names
                 .defaultServiceConfig(serviceConfig)
-                .maxHedgedAttempts(20) // by default, the service config's 20 attempts are lowered to 5
                 .perRpcBufferLimit(options.get("grpc.per_rpc_retry_buffer_size").getAsLong())
                 .keepAliveTime(keepalive.get("time_ms").getAsLong(), MILLISECONDS)
                 .keepAliveTimeout(keepalive.get("timeout_ms").getAsLong(), MILLISECONDS)
