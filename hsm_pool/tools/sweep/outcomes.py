@@ -89,9 +89,10 @@ def judge(
     warnings = list(suspicions.about_attempts(clean, run, fixed_names))
     if was_abandoned and run.exit_code == 0:
         warnings.append(f"the program exited with 0, although {pattern} never got its response")
-    if twice := [write for write in writes.repeated if write.operation not in _IDEMPOTENT]:
-        cause = ", whose retry had a new request ID" if pattern in twice and not faulted.over_rest else ""
-        warnings.append(f"a write happened twice: {_name(twice)}{cause}")
+    if twice := _duplicates(writes.repeated, run, fixed_names):
+        warnings.append(
+            f"a write happened twice: {_name(twice)}{_why_duplicated(run) if pattern in twice else ''}"
+        )
     difference = suspicions.output_difference(clean, run)
     if difference:
         warnings.append("the program exited with 0, but lacks output that both clean runs printed")
@@ -149,6 +150,25 @@ def _abandoned_writes(clean: CleanRuns, row: Row, first: Run, run: Run) -> list[
     return []
 
 
+def _duplicates(repeated: list[Request], run: Run, fixed_names: Container[str]) -> list[Request]:
+    """A program that gives up may write an object again to restore its old value. That is not a retry."""
+    faulted = {sent.pattern(fixed_names) for sent in run.requests if sent.faulted}
+    return [
+        write
+        for write in repeated
+        if write.operation not in _IDEMPOTENT and (run.exit_code == 0 or write in faulted)
+    ]
+
+
+def _why_duplicated(run: Run) -> str:
+    faulted = run.attempts[0]
+    if sum(sent.committed and str(sent) == str(faulted) for sent in run.requests) == 1 and faulted.committed:
+        return ", whose retry used another name"
+    if not faulted.over_rest:
+        return ", whose retry had a new request ID"
+    return ""
+
+
 def _failure(run: Run, problems: dict[str, list[Request]], *, may_give_up: bool) -> str:
     for problem, patterns in problems.items():
         if patterns:
@@ -174,7 +194,7 @@ def _cause(row: Row, run: Run, *, was_abandoned: bool) -> str:
         return f"the program did not retry {row.pattern}, or omitted a later request of that kind"
     if _was_applied(run) and retries and not retries[-1].succeeded:
         remedy = "treat that as a success" if faulted.over_rest else "retry with the same request ID"
-        return f"{row.pattern} had already been applied, so its retry got {retries[-1].reason}; {remedy}"
+        return f"{row.pattern} had already been applied, so its retry got {retries[-1].status}; {remedy}"
     if run.exit_code and any(retry.has_response and retry.succeeded for retry in retries):
         return (
             f"the program failed after its retry had succeeded; it may have cached the error of {row.pattern}"

@@ -49,8 +49,8 @@ class Request:
     delay: Delay = Delay.NONE
     was_cancelled: bool = False
     """Whether the caller stopped waiting during the delay."""
-    reason: str = ""
-    """The reason of its error, such as KEY_NOT_FOUND."""
+    status: str = ""
+    """As its caller would see it, such as 404 or NOT_FOUND."""
 
     @property
     def has_response(self) -> bool:
@@ -163,5 +163,5 @@ def _request(record: AuditRecord, delays: Mapping[int, Delay], ended: float, *, 
         fault_id=fault_id,
         delay=delay,
         was_cancelled=is_lost or has_left,
-        reason=record.reason,
+        status=str(record.status) if record.uri else record.code,
     )

@@ -16,6 +16,8 @@ _ATTEMPTS_MIN: Final = 5
 _PAUSE_SECONDS_MIN: Final = 0.05
 _CLIENT_WORK: Final = 2
 """The time that a client may need for an attempt, as a multiple of the pool's."""
+_GROWTH_MIN: Final = 3
+"""With a backoff, the second half of the attempts takes at least this many times as long as the first."""
 _BACKOFF_ATTEMPTS_MIN: Final = 10
 _BACKOFF_SECONDS_MIN: Final = 0.5
 """A REST client reconnects after a 503, which can take as long as a short pause, but not this long."""
@@ -67,6 +69,10 @@ def _lacks_backoff(attempts: Sequence[Request], callers: int) -> bool:
 
 
 def _has_pauses(attempts: Sequence[Request], callers: int) -> bool:
+    # An exponential backoff begins with pauses that are too short to raise the mean.
+    middle = len(attempts) // 2
+    if _span(attempts[middle:]) > _GROWTH_MIN * _span(attempts[: middle + 1]):
+        return True
     served_seconds = sum(attempt.seconds for attempt in attempts)
     mean_gap = (_span(attempts) * callers - served_seconds) / (len(attempts) - callers)
     # A gap includes the client's own work, which a busy machine slows down as it does the pool's.

@@ -131,6 +131,12 @@ def test_only_the_cleanup_of_a_runs_own_objects_is_excused(clean, run, exit_code
     assert judgment.reason.endswith(f"existed before the run: {write}")
 
 
+def test_a_rollback_is_not_a_duplicate_and_a_retry_with_another_name_is_named():
+    assert judged("Set:a Update:b", "Set:a Update:b! Set:a", 1, may_give_up=True).warning == ""
+    assert judged("Set:p | Set:q", "Set:r? Set:s").warning.endswith("whose retry used another name")
+    assert judged("Set:a", "Set:a? Set:a").warning.endswith("twice: SecretSet kv/a")
+
+
 @pytest.mark.parametrize("clean_up", ["Delete:a", "Delete:a Purge:a", "Update:a"])
 def test_a_program_may_clean_up_only_the_unreadable_object_that_it_created(clean_up):
     def outcome(before, seeded=()):
@@ -179,6 +185,7 @@ def test_missing_output_is_shown_in_a_warning(first, second, actual, difference)
         (1, [0, 0.02, 0.04, 0.06], False),
         (1, [0, 0.02, 0.04, 0.14, 0.34, 0.74], False),
         (20, [0, 0.02, 0.2, 0.6, 1.4], False),
+        (1, [0, 0.01, 0.02, 0.03, 0.04, 0.08, 0.12, 0.2, 0.3], False),
     ],
 )
 def test_retries_without_a_pause_get_a_warning(threads, starts, warns):
