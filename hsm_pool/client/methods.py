@@ -343,7 +343,7 @@ class BaseMethods:
     def _add_fault(self, call: Call[testing_pb2.Fault]) -> testing_pb2.Fault:
         requested = call.request.fault
         fault = self._run(call)
-        for field in ("skip", "name", "response_latency_ms", "hold"):
+        for field in ("skip", "name", "response_latency_ms"):
             if getattr(requested, field) and not getattr(fault, field):
                 # Older firmware dropped the field, so the fault would do something else than requested.
                 self._run(testing_calls.clear_faults(fault.id))

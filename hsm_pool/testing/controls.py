@@ -61,7 +61,7 @@ class Faults:
 
     def injected(self) -> int:
         """Return how many requests the faults have affected since the last :meth:`clear`."""
-        return sum(fault.injected for fault in self._pool.list_faults() if not fault.hold)
+        return sum(fault.injected for fault in self._pool.list_faults())
 
     def clear(self) -> None:
         """Remove all faults, and the delay that :meth:`delay_roles` set."""

@@ -176,8 +176,8 @@ def assert_nothing_is_armed(pool):
         return [each for each in process_files("cmdline").values() if b"next_request\0" + directory in each]
 
     until(lambda: not held_faults.read(pool.directory) and not waiting_processes(), 60, "the release")
-    with pool.client("administrator") as administrator:
-        until(lambda: not administrator.list_faults(), 30, "the removal of the delay")
+    sign_once(pool, 0)
+    assert pool.all_serve()
 
 
 def test_the_commands_select_the_request_and_name_it(testing_pool, chaos):
@@ -186,10 +186,11 @@ def test_the_commands_select_the_request_and_name_it(testing_pool, chaos):
     assert run(directory, f"{hold} --operation Sign --name SIGNER --skip 1")["partitions"] == []
     with testing_pool.client() as poller:
         poller.get_key("signer")
+    assert run(directory, "fault list") == run(directory, "fault clear") == {"faults": []}
     sign_once(testing_pool, 0)
     with pytest.raises(MHSMError):
         sign_once(testing_pool, 2)
-    assert run(directory, "fault release --fail-on-miss")["released"] == [
+    assert run(directory, "fault release --partition next-request --fail-on-miss")["released"] == [
         {"fault": "kill-partition", "partitions": [2], "request": "KeySign signer", "ended_early": False}
     ]
     assert_nothing_is_armed(testing_pool)
@@ -249,6 +250,12 @@ def test_a_fault_that_cannot_be_held_at_that_partition_is_an_error(testing_pool,
         stack.enter_context(chaos.hold("pause-agent", 1))
         with pytest.raises(HoldFailed, match="already held"), chaos.hold("kill-node", "next-request"):
             sign_once(testing_pool, 1)
+        stack.enter_context(chaos.hold("kill-partition", 0, fail_on_miss=False))
+        with (
+            pytest.raises(HoldFailed, match="must be serving"),
+            chaos.hold("drain-partition", "next-request"),
+        ):
+            sign_once(testing_pool, 2, timeout_seconds=10)
 
 
 @pytest.mark.full

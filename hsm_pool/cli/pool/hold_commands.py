@@ -32,6 +32,14 @@ def _parse_partitions(
         raise click.BadParameter("it must be 0, 1, 2, next-request or last-used") from None
 
 
+def _parse_released_partition(
+    context: click.Context, parameter: click.Parameter, value: str | None
+) -> int | str | None:
+    if value is None or value == "next-request":
+        return value
+    return int(_PARTITION.convert(value, parameter, context))
+
+
 @click.command()
 @click.argument("fault")
 @click.option(
@@ -93,7 +101,12 @@ def hold(
 
 @click.command()
 @click.argument("fault", required=False)
-@click.option("--partition", type=_PARTITION, metavar="N", help="Release only the faults at this partition.")
+@click.option(
+    "--partition",
+    callback=_parse_released_partition,
+    metavar="N|next-request",
+    help="Release only the faults at this partition, or those that were held at next-request.",
+)
 @click.option(
     "--timeout",
     type=click.IntRange(0, START_SECONDS_MAX),
@@ -110,7 +123,12 @@ def hold(
 )
 @directory_options
 def release(
-    fault: str | None, partition: int | None, timeout: int, fail_on_miss: bool, data_dir: Path, as_json: bool
+    fault: str | None,
+    partition: int | str | None,
+    timeout: int,
+    fail_on_miss: bool,
+    data_dir: Path,
+    as_json: bool,
 ) -> None:
     """Release all faults that are held on this machine, or those named FAULT.
 
@@ -126,7 +144,10 @@ def release(
     from hsm_pool.tools.chaos.under_test import PoolUnderTest
 
     def is_selected(each: Hold) -> bool:
-        return fault in {None, each.fault} and partition in {None, *each.nodes}
+        is_at_partition = (
+            each.is_at_request if partition == holds.NEXT_REQUEST else partition in {None, *each.nodes}
+        )
+        return fault in {None, each.fault} and is_at_partition
 
     if fault is not None:
         with _usage_errors():

@@ -158,7 +158,6 @@ def describe_effect(fault: testing_pb2.Fault) -> str:
     parts = (
         fault.latency_ms and f"latency {durations.format_ms(fault.latency_ms)}",
         fault.response_latency_ms and f"response latency {durations.format_ms(fault.response_latency_ms)}",
-        fault.hold and "only until a held fault is in place",
         fault.status and f"status {fault.status}",
         fault.retry_after_seconds and f"Retry-After {fault.retry_after_seconds}",
         fault.connection_reset and f"connection reset {_RESETS[fault.connection_reset]} the commit",

@@ -417,6 +417,8 @@ class SetRoleDelay:
 @dataclass(frozen=True, slots=True)
 class AddFault:
     fault: Fault
+    holds: tuple[str, ...] = ()
+    """The IDs of the held faults that wait for a request. The delays of all other holds are removed."""
 
 
 @dataclass(frozen=True, slots=True)

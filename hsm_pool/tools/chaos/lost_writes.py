@@ -258,8 +258,7 @@ class LostWrites:
         """Return whether a test has added a fault that the checker's reads could fail with or use up."""
         with suppress(NotTestingPool):
             for fault in self._client.list_faults():
-                is_used_up = fault.HasField("count") and fault.injected >= fault.count
-                if not (fault.failover or fault.hold or is_used_up):
+                if not fault.failover and not (fault.HasField("count") and fault.injected >= fault.count):
                     return True
         return False
 

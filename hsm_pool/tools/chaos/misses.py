@@ -45,7 +45,8 @@ def find(pool: PoolUnderTest, hold: Hold) -> Miss | None:
         return None
     if not hold.parts:
         return Miss(
-            Kind.NO_REQUEST, f"missed: no request met {hold}, because {hold.problem or 'none matched'}"
+            Kind.NO_REQUEST,
+            f"missed: no request met {hold}, because {hold.problem or 'none matched its filters'}",
         )
     since = holds.start_time(hold)
     if hold.problem or not since:

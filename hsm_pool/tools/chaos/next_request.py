@@ -136,7 +136,7 @@ def _hold_at(pool: PoolUnderTest, hold_id: str, delay: AuditRecord, log: Tail) -
         try:
             hold = holds.prepare(pool, find_holdable(waiting.fault), [delay.partition])
             hold = hold._replace(id=hold_id, awaits_request=True)
-            holds.apply(pool, hold)
+            holds.apply(pool, hold, ready_seconds=0)  # the caller is waiting
         except HoldFailed as error:
             holds.save(pool, waiting._replace(awaits_request=False, problem=str(error)))
             return

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, cast
 import pytest
 from cryptography import x509
 
+from hsm_pool import limits
 from hsm_pool.client import audit_calls, calls, stubs
 from hsm_pool.client.builders import testing_calls
 from hsm_pool.client.errors import NoResponse, PoolUnreachable
@@ -474,8 +475,11 @@ def test_a_response_latency_delays_a_result_and_an_error(administrator, rest):
 def test_the_fault_of_a_hold_that_does_not_wait_matches_nothing(administrator, rest):
     call = testing_calls.add_fault(status=503)
     call.request.fault.hold = "ended"
-    administrator.call(call)
+    for _ in range(limits.FAULTS_MAX + 1):  # each one replaces the last
+        call.request.request_id = str(uuid.uuid4())
+        administrator.call(call)
     assert rest.call("GET", "/keys/target").status == 200
+    assert administrator.list_faults() == []
 
 
 def test_a_reset_before_the_commit_changes_nothing(administrator: Pool, user: Pool, rest: RestClient) -> None:

@@ -23,6 +23,11 @@ def stored(view: View) -> FaultsRecord:
     return record if isinstance(record, FaultsRecord) else FaultsRecord()
 
 
+def listed(view: View) -> tuple[Fault, ...]:
+    """Return the faults that users have added. The delay of a held fault is shown only as its hold."""
+    return tuple(fault for fault in stored(view).faults if not fault.hold)
+
+
 def matches(fault: Fault, command: DrawFault) -> bool:
     """Return whether an injected fault is active and all its filters match a request."""
     selected = command.operation in fault.operations if fault.operations else command.on_objects
@@ -45,9 +50,10 @@ def apply(command: FaultCommand, view: View) -> tuple[FaultsReply, Changes]:
                 vault = vaults.vault(view, command.fault.vault)
                 if existing := failover.find(view, vault.name):
                     return FaultsReply((existing,)), {}
-            return _add(command.fault, record)
+            current = tuple(fault for fault in record.faults if fault.hold in {"", *command.holds})
+            return _add(command.fault, replace(record, faults=current))
         case ClearFaults():
-            removed = tuple(fault for fault in record.faults if command.fault_id in {None, fault.fault_id})
+            removed = tuple(fault for fault in listed(view) if command.fault_id in {None, fault.fault_id})
             kept = tuple(fault for fault in record.faults if fault not in removed)
             return FaultsReply(removed), {FAULTS: replace(record, faults=kept)}
         case DrawFault():

@@ -230,7 +230,7 @@ class PoolStatus:
             half_replaced=sorted(replica.peers.half_replaced()),
             store_full=room is not None and room.full,
             clock_offset_ms=snapshot.state.pool().clock_offset_ms,
-            active_faults=sum(fault.active for fault in faults.stored(snapshot.state).faults),
+            active_faults=sum(fault.active for fault in faults.listed(snapshot.state)),
             unreadable_versions=replica.unreadable.count(),
             clock_unconfirmed=replica.clock.is_unconfirmed,
             clock_disputed=replica.clock.is_disputed(),

@@ -6,6 +6,7 @@ from dataclasses import replace
 from typing import Final, TypeVar
 
 from hsm_pool import limits
+from hsm_pool.common import held_faults
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.commands import AddFault, ClearFaults
@@ -63,12 +64,13 @@ class Faults:
             "name": fault.name,
         }
         call.record.details = {name: value for name, value in described.items() if value}
-        return mutations.commit(serving, call, call.access(), AddFault(fault), request)
+        holds = held_faults.awaiting_request(held_faults.directory_of(self._partition.settings))
+        return mutations.commit(serving, call, call.access(), AddFault(fault, holds), request)
 
     def all(self, call: Call) -> tuple[Fault, ...]:
         """Return all configured faults, oldest first, including those that have reached their ``count``."""
         replica = self._partition.serving().replica
-        return replica.read(roles.permitted(call.access(), faults.stored), call.deadline).value.faults
+        return replica.read(roles.permitted(call.access(), faults.listed), call.deadline).value
 
     def clear(self, call: Call, fault_id: int | None, request: mutations.Request[A]) -> A:
         """Remove the fault ``fault_id`` if it exists. If ``fault_id`` is None, remove all faults."""

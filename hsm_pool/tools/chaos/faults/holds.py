@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from typing import Final
 
 from hsm_pool.client import real_clock
@@ -15,7 +15,6 @@ from hsm_pool.common import held_faults
 from hsm_pool.common.files.file_locks import try_lock
 from hsm_pool.common.held_faults import Action, Hold
 from hsm_pool.data_directory import node_settings
-from hsm_pool.errors import MHSMError
 from hsm_pool.tools.chaos import client_requests
 from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault, Scope, not_injected
 from hsm_pool.tools.chaos.faults.hold_actions import action_of, affected_processes
@@ -32,7 +31,6 @@ _READY_SECONDS: Final = 15.0
 """How long a target may take to recover from an earlier fault."""
 _EFFECT_SECONDS: Final = 15.0
 _LOCK_SECONDS: Final = 120.0
-_CLEAR_SECONDS: Final = 10.0
 _OLDER_RELEASE: Final = "an older release started this pool; restart it with mhsm down and mhsm up"
 _ON_PROCESSES: Final = frozenset({Action.KILL, Action.PAUSE, Action.STOP_REGION})
 
@@ -159,14 +157,14 @@ def conflict(first: Hold, second: Hold) -> bool:
 def begin(pool: PoolUnderTest, hold: Hold, *, wait_for_lease_end: bool = False) -> None:
     """Apply a fault, and wait for its effect. After HoldFailed or an interruption, the fault is undone."""
     with locked(pool):
-        apply(pool, hold, wait_for_lease_end=wait_for_lease_end)
+        apply(pool, hold, _READY_SECONDS, wait_for_lease_end=wait_for_lease_end)
 
 
-def apply(pool: PoolUnderTest, hold: Hold, *, wait_for_lease_end: bool = False) -> None:
-    """Do what :func:`begin` does, for a caller that has the lock."""
+def apply(pool: PoolUnderTest, hold: Hold, ready_seconds: float, *, wait_for_lease_end: bool = False) -> None:
+    """Do what :func:`begin` does, for a caller that has the lock and can wait ``ready_seconds`` to start."""
     action = action_of(pool, hold)
     check_conflicts(pool, hold)
-    if not wait_until(action.is_ready, _READY_SECONDS):
+    if not wait_until(action.is_ready, ready_seconds):
         raise HoldFailed(f"{hold} cannot be held now: {action.requirement}")
     is_observed = False
     problem = "no effect was observed"
@@ -240,9 +238,7 @@ def end(pool: PoolUnderTest, is_selected: Callable[[Hold], bool] = lambda _: Tru
         lasted = {hold: lasts(pool, hold) for hold in selected}
         for hold in sorted(lasted, key=lambda each: list(Action).index(each.action)):
             _end(pool, hold)
-    if any(hold.is_at_request for hold in lasted) and pool.supervisor():
-        _remove_delays(pool)
-    return lasted
+        return lasted
 
 
 def _end(pool: PoolUnderTest, hold: Hold) -> None:
@@ -255,17 +251,6 @@ def _end(pool: PoolUnderTest, hold: Hold) -> None:
         cause = str(error).partition("\n")[0]
         raise HoldFailed(f"{hold} is still held: {cause}", "FAULT_HELD") from None
     held_faults.write(pool.directory, _others(pool, hold))
-
-
-def _remove_delays(pool: PoolUnderTest) -> None:
-    """Remove the injected faults of all holds that have ended.
-
-    They no longer match a request, so it does no harm if another held fault prevents this write.
-    """
-    with suppress(MHSMError), pool.client("administrator", timeout_seconds=_CLEAR_SECONDS) as client:
-        for fault in client.list_faults():
-            if fault.hold and fault.hold not in held_faults.awaiting_request(pool.directory):
-                client.clear_faults(fault.id)
 
 
 def inject(pool: PoolUnderTest, fault: Fault, partition: int) -> ActiveFault:

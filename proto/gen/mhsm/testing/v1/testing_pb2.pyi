@@ -270,7 +270,7 @@ class Fault(_message.Message):
     hold: _builtins.str
     """Set by "mhsm fault hold --partition next-request" to the ID of its hold. The fault then matches requests,
     and its latency lasts, only while that hold waits for a request. Requests of the client "administrator"
-    never match.
+    never match. Such a fault is not listed, and ClearFaults does not remove it.
     """
     @_builtins.property
     def operations(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
