@@ -50,6 +50,7 @@ VERSION_1_4 = replace(VERSION_1_0, commit="0f6191ef", version="1.4.0")
 VERSION_1_5 = replace(VERSION_1_0, commit="63844c22", version="1.5.0")
 VERSION_1_6 = replace(VERSION_1_0, commit="e2535436", version="1.6.0")
 VERSION_1_7 = replace(VERSION_1_0, commit="9d14b96d", version="1.7.0")
+VERSION_1_8 = replace(VERSION_1_0, commit="bb67dac1", version="1.8.0")
 RELEASES = (
     FIRST,
     WITH_VAULTS,
@@ -62,6 +63,7 @@ RELEASES = (
     VERSION_1_5,
     VERSION_1_6,
     VERSION_1_7,
+    VERSION_1_8,
 )
 """Before changing a stored format, add the last commit that writes the old one."""
 LATEST = RELEASES[-1]

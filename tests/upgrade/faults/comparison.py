@@ -8,9 +8,9 @@ from fnmatch import fnmatchcase
 from typing import NamedTuple
 
 from tests.upgrade.faults.actions import Outcome
-from tests.upgrade.released import VERSION_1_4, VERSION_1_5, VERSION_1_6, VERSION_1_7, Release
+from tests.upgrade.released import VERSION_1_4, VERSION_1_5, VERSION_1_6, VERSION_1_7, VERSION_1_8, Release
 
-COMPARED = (VERSION_1_4, VERSION_1_5, VERSION_1_6, VERSION_1_7)
+COMPARED = (VERSION_1_4, VERSION_1_5, VERSION_1_6, VERSION_1_7, VERSION_1_8)
 _RUNS_MAX = 3
 
 Observe = Callable[[int], Mapping[str, Outcome]]
