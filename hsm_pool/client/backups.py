@@ -36,6 +36,8 @@ __all__ = [
     "TakenBackup",
     "await_end",
     "cancel",
+    "check",
+    "created",
     "download",
     "locate",
     "manifest_of",
@@ -244,6 +246,32 @@ def manifest_of(location: Location) -> bytes:
         what = "it was started but not finished" if STARTED in existing else "the manifest is missing"
         raise InvalidField(f"there is no complete backup: {what}", field="location")
     return location.read(MANIFEST, BACKUP_MANIFEST_BYTES_MAX)
+
+
+def check(pool: Pool, location: Location, manifest: bytes) -> backup_pb2.CheckRestoreResponse:
+    """Check that the pool can restore a backup, and compare the pool with the one that the backup is from.
+
+    ``review.exceptions`` has each protection that the pool lacks, or says why the settings are unknown.
+
+    Raises:
+        BackupRefused: The backup cannot be restored to this pool.
+    """
+    first_part = b""
+    # A missing or modified part is an error only where the caller verifies or restores that part.
+    with suppress(InvalidField, OSError):
+        content = location.read(_part(0), BACKUP_PART_BYTES_MAX)
+        if [encode(hashlib.sha256(content).digest())] == _field(manifest, MANIFEST, "parts", list)[:1]:
+            first_part = content
+    checked = pool.call(backup_calls.check_restore(manifest, first_part))
+    if not checked.HasField("review"):
+        cause = "the partition's firmware is too old" if first_part else f"{_part(0)} is missing or modified"
+        checked.review.exceptions.append(f"the backup's settings and officers were not compared: {cause}")
+    return checked
+
+
+def created(manifest: bytes) -> str:
+    """Return when a backup was taken, as YYYY-MM-DDThh:mm:ssZ. Only :func:`check` authenticates it."""
+    return _field(manifest, MANIFEST, "created", str)
 
 
 def verify_parts(location: Location, manifest: bytes, progress: Progress) -> None:

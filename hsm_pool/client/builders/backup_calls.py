@@ -38,8 +38,8 @@ def finish_backup(backup_id: str) -> Call[backup_pb2.FinishBackupResponse]:
     return _backup("FinishBackup", request, "ceremony", lambda response: response)
 
 
-def check_restore(manifest: bytes) -> Call[backup_pb2.CheckRestoreResponse]:
-    request = message(backup_pb2.CheckRestoreRequest, manifest=manifest)
+def check_restore(manifest: bytes, first_part: bytes = b"") -> Call[backup_pb2.CheckRestoreResponse]:
+    request = message(backup_pb2.CheckRestoreRequest, manifest=manifest, first_part=first_part)
     return _backup("CheckRestore", request, "read", lambda response: response)
 
 

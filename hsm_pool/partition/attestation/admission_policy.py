@@ -10,6 +10,7 @@ at least the pool's minimum security version, and have debugging disabled.
 from __future__ import annotations
 
 import json
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
@@ -82,13 +83,25 @@ def last_valid_policy(path: Path) -> ReleasePolicy | None:
 
     A partition starts with this one, so that a typing error does not keep a crashed partition down.
     """
+    document = document_in_force(path)
+    return parse(document) if document else None
+
+
+def document_in_force(path: Path, read: Callable[[Path], bytes] | None = None) -> bytes:
+    """Return the policy file if it is valid, or else its spare, or else b"" for the default policy.
+
+    Raises:
+        InvalidField: The spare is needed, and is invalid too.
+        OSError: A copy that is needed cannot be read.
+    """
+    read = read or _read_bytes
+    _, spare = spare_files.copies(path)
+    with suppress(FileNotFoundError, InvalidField):
+        return _validated(read(path), path)
     try:
-        return own_policy(path)
-    except InvalidField:
-        _, spare = spare_files.copies(path)
-        if not spare.exists():
-            return None  # the supervisor has not seen a valid policy
-        return _read(spare)
+        return _validated(read(spare), spare)
+    except FileNotFoundError:
+        return b""  # the supervisor has not seen a valid policy
 
 
 def error_in(path: Path) -> str:
@@ -103,10 +116,15 @@ def error_in(path: Path) -> str:
 
 
 def _read(path: Path) -> ReleasePolicy:
+    return parse(_validated(_read_bytes(path), path))
+
+
+def _validated(document: bytes, path: Path) -> bytes:
     try:
-        return parse(_read_bytes(path))
+        parse(document)
     except InvalidField as error:
         raise InvalidField(f"{error.message} ({path})", field="release_policy") from None
+    return document
 
 
 def _read_bytes(path: Path) -> bytes:

@@ -8,10 +8,12 @@ encrypted again with the keys of the pool that is restoring it.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Final, TypeVar
 
 import structlog
+from google.protobuf.message import DecodeError
 
 from hsm_pool import limits
 from hsm_pool.common import logs
@@ -156,7 +158,10 @@ def _group(
 
 
 def serialize_part(
-    keys: PoolKeys, part: Sequence[Stored], on_unreadable: Callable[[ObjectVersion], None] | None = None
+    keys: PoolKeys,
+    part: Sequence[Stored],
+    on_unreadable: Callable[[ObjectVersion], None] | None = None,
+    origin: record_pb2.BackupOrigin | None = None,
 ) -> SecretBytes:
     """Serialize the entries of one backup part (chunk).
 
@@ -168,7 +173,7 @@ def serialize_part(
         Tampered: A vault's or the Payment HSM's secret cannot be decrypted.
         WriteNotVerified: A restore would read other values than ``part`` contains.
     """
-    message = record_pb2.BackupPart()
+    message = record_pb2.BackupPart(origin=origin)
     for stored in part:
         if isinstance(stored, StoredAccess):
             _add_access_record(keys, message, stored.record)
@@ -244,6 +249,14 @@ def parse_part(keys: PoolKeys, plaintext: SecretBytes) -> list[Stored]:
         raise
     except Exception:  # noqa: BLE001 - a protobuf error or an unknown enum value
         raise BackupRefused(_MALFORMED) from None
+
+
+def origin_in(plaintext: SecretBytes) -> record_pb2.BackupOrigin:
+    """Return what a backup's first part records about its pool. Its format is 0 if it records nothing."""
+    origin = record_pb2.BackupOrigin()
+    with suppress(DecodeError):  # the restore reports such a part
+        origin.CopyFrom(record_pb2.BackupPart.FromString(plaintext.reveal()).origin)
+    return origin
 
 
 def move_to_vault(keys: PoolKeys, stored: StoredObject, vault: str) -> StoredObject:

@@ -6,6 +6,8 @@ shows each setting of the new pool that affects access, and every difference fro
 
 from __future__ import annotations
 
+import hashlib
+import json
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -13,13 +15,22 @@ from typing import Final
 
 from google.protobuf.message import DecodeError
 
+from hsm_pool.common.azure.azure_policy.pool_policy import ScopedRules
+from hsm_pool.common.azure.firewall import Firewall
 from hsm_pool.common.files.regular_files import read_own_file
-from hsm_pool.common.settings import DISK_REVIEW_FILE, PartitionSettings, PaymentSettings
+from hsm_pool.common.settings import (
+    DISK_REVIEW_FILE,
+    AttestationAuthority,
+    PartitionSettings,
+    PaymentSettings,
+)
 from hsm_pool.partition.backup.disk_copy import Damaged
 from mhsm.record.v1 import record_pb2
 
 FORMAT: Final = 1
 NONE: Final = "none"
+COPIES: Final = "policy/inherited"
+"""In a data directory, the copies of the files that a recovered pool needs from the lost directory."""
 _FILE_BYTES_MAX: Final = 1024 * 1024
 _TEXT_LENGTH_MAX: Final = 1000
 _WARNINGS_MAX: Final = 30
@@ -35,29 +46,86 @@ class Review:
     """How the new pool differs from the lost one, what is unknown, and why the disk may lack changes."""
 
 
-def access_settings(settings: PartitionSettings) -> dict[str, str]:
-    """Describe a partition's settings that affect access, without anything that differs between nodes."""
-    authorities = settings.attestation_authorities
+def access_settings(
+    settings: PartitionSettings, *, with_paths: bool = True, copies: Mapping[str, str] | None = None
+) -> dict[str, str]:
+    """Describe a partition's settings that affect access, without anything that differs between nodes.
+
+    A backup omits the paths, because a pool that is moved, or runs on three machines, has several.
+    ``copies`` maps paths to those that replace them in a recovered pool.
+    """
+
+    def keys_from(location: str, prefix: str) -> str:
+        return f"{prefix} with keys from {describe_location(location, copies)}" if with_paths else ""
+
+    issuer = NONE
     if settings.has_development_issuer:
-        authorities = authorities[:-1]  # the built-in one
+        issuer = "development (built in)"
+    elif tokens := settings.tokens:
+        issuer = f"{tokens.issuer} for {tokens.audience}{keys_from(tokens.keys, ',')}"
+    repository = NONE
+    if settings.firmware:
+        repository = describe_location(settings.firmware.repository, copies) if with_paths else "the owner's"
     strict = _yes_or_no(settings.strict)
     if settings.strict and settings.strict_except:
         strict += f", except for {listed(settings.strict_except)}"
     return {
         "attended": "yes" if settings.sealing == "none" else "no (the keys are sealed on the disks)",
-        "token issuer": _issuer(settings),
+        "token issuer": issuer,
         "initial administrators": listed(settings.initial_administrators),
         "attestation authorities": listed(
-            f"{each.issuer} with keys from {each.keys}" for each in authorities
+            each.issuer + keys_from(each.keys, "") for each in added_authorities(settings)
         ),
         "external key manager": settings.external_key_manager or NONE,
-        "firmware repository": settings.firmware.repository if settings.firmware else NONE,
+        "firmware repository": repository,
         "on an audit failure": settings.audit_failure,
         _PURGE_PROTECTION: _yes_or_no(settings.purge_protection),
         _RETENTION: str(settings.recoverable_days),
         "key limits": f"{settings.keys_max} keys with {settings.versions_per_key_max} versions each",
         "strict mode": strict,
         "Payment HSM": _payment(settings.payment),
+        "test controls": _yes_or_no(settings.testing),
+    }
+
+
+def added_authorities(settings: PartitionSettings) -> tuple[AttestationAuthority, ...]:
+    """Omit the built-in attestation authority, which is the last one."""
+    if settings.has_development_issuer:
+        return settings.attestation_authorities[:-1]
+    return settings.attestation_authorities
+
+
+def describe_firewall(firewall: Firewall) -> str:
+    if firewall.networks is None:
+        return "all networks are admitted"
+    admitted = sorted(firewall.networks)
+    if firewall.private_network:
+        admitted.append("private endpoints")
+    if firewall.trusted_services:
+        admitted.append("trusted services")
+    return f"the firewall admits only {', '.join(admitted)}" if admitted else "the firewall admits nobody"
+
+
+def describe_admission_policy(document: bytes) -> str:
+    if not document:
+        return "default"
+    return f"custom, with the SHA-256 digest {hashlib.sha256(document).hexdigest()}"
+
+
+def digest_of_rules(assignment: ScopedRules) -> str:
+    """Return a short digest of what an Azure Policy assignment enforces, the same in every subscription."""
+    rules = sorted(
+        json.dumps(rule.to_json() | {"assignment_id": ""}, sort_keys=True) for rule in assignment.rules
+    )
+    return hashlib.sha256(json.dumps([sorted(assignment.not_scopes), rules]).encode()).hexdigest()[:12]
+
+
+def changes(lost: Mapping[str, str], new: Mapping[str, str]) -> dict[str, str]:
+    """Describe each setting that both pools show, with different values."""
+    return {
+        name: f'{name}: changed from "{lost[name]}" to "{value}"'
+        for name, value in new.items()
+        if lost.get(name, value) != value
     }
 
 
@@ -69,16 +137,13 @@ def _yes_or_no(value: bool) -> str:
     return "yes" if value else "no"
 
 
-def _issuer(settings: PartitionSettings) -> str:
-    tokens = settings.tokens
-    if tokens is None:
-        return NONE
-    if settings.has_development_issuer:
-        return "development (built in)"
-    keys = tokens.keys
-    if Path(keys).match("issuer-keys/keys.json"):
-        keys = "the pool's cache"
-    return f"{tokens.issuer} for {tokens.audience}, with keys from {keys}"
+def describe_location(path: str, copies: Mapping[str, str] | None = None) -> str:
+    path = (copies or {}).get(path, path)
+    if Path(path).match("issuer-keys/keys.json"):
+        return "the pool's cache"
+    if Path(path).match(f"{COPIES}/*/*"):
+        return f"the pool's own {Path(path).name}"
+    return path
 
 
 def _payment(payment: PaymentSettings | None) -> str:
@@ -92,19 +157,19 @@ def serialize(
     last_active_ms: int, lost: Mapping[str, str], new: Mapping[str, str], warnings: Iterable[str]
 ) -> bytes:
     """``new`` has only the settings that a partition cannot read itself, such as the network rules."""
-    texts = list(map(_bounded, warnings))
+    texts = list(map(bounded, warnings))
     if len(texts) > _WARNINGS_MAX:
         texts[_WARNINGS_MAX:] = [f"{len(texts) - _WARNINGS_MAX} more warnings are not shown"]
     return record_pb2.DiskReview(
         format=FORMAT,
         last_active_ms=last_active_ms,
-        lost_settings={name: _bounded(value) for name, value in lost.items()},
-        new_settings={name: _bounded(value) for name, value in new.items()},
+        lost_settings={name: bounded(value) for name, value in lost.items()},
+        new_settings={name: bounded(value) for name, value in new.items()},
         warnings=texts,
     ).SerializeToString(deterministic=True)
 
 
-def _bounded(text: str) -> str:
+def bounded(text: str) -> str:
     text = text.encode(errors="backslashreplace").decode()  # a path need not be valid Unicode
     if len(text) <= _TEXT_LENGTH_MAX:
         return text
@@ -129,13 +194,9 @@ def load(settings: PartitionSettings) -> Review:
             settings = replace(
                 settings, recoverable_days=max(settings.recoverable_days, int(lost[_RETENTION]))
             )
-    new = {name: _bounded(value) for name, value in access_settings(settings).items()}
+    new = {name: bounded(value) for name, value in access_settings(settings).items()}
     new |= {name: value for name, value in sorted(stored.new_settings.items()) if name not in new}
-    exceptions = [
-        f'{name}: changed from "{lost[name]}" to "{value}"'
-        for name, value in new.items()
-        if lost.get(name, value) != value
-    ]
+    exceptions = list(changes(lost, new).values())
     if unknown := [name for name in new if name not in lost]:
         exceptions.append(
             f"the new pool may be weaker, because the source does not show: {', '.join(unknown)}"

@@ -11,6 +11,10 @@ from hsm_pool.common.settings import PartitionSettings
 _BUILT_IN: Final = ("development", "administrator")
 
 
+def built_in_ids(pool_id: str) -> tuple[str, ...]:
+    return tuple(str(uuid.uuid5(uuid.UUID(pool_id), name)) for name in _BUILT_IN)
+
+
 def new_ids(settings: PartitionSettings, source_pool_id: str) -> tuple[tuple[str, str], ...]:
     """Return each built-in principal's id in the source pool, paired with its id in this pool.
 
@@ -24,4 +28,4 @@ def new_ids(settings: PartitionSettings, source_pool_id: str) -> tuple[tuple[str
     cloud = cloud_identity.load(settings)
     if cloud and uuid.UUID(cloud.tenant_id) != this_pool:
         return ()  # a Managed HSM in another pool's cloud has that tenant's principals
-    return tuple((str(uuid.uuid5(source_pool, name)), str(uuid.uuid5(this_pool, name))) for name in _BUILT_IN)
+    return tuple(zip(built_in_ids(source_pool_id), built_in_ids(settings.pool_id), strict=True))

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import asdict
+
 from hsm_pool.partition.api.grpc import convert
 from hsm_pool.partition.api.grpc.contract_errors import contract_errors
 from hsm_pool.partition.api.grpc.key_service import key_response
@@ -49,12 +51,13 @@ class BackupService:
     def CheckRestore(
         self, request: backup_pb2.CheckRestoreRequest, call: Call
     ) -> backup_pb2.CheckRestoreResponse:
-        checked = self._backups.check(call, request.manifest)
+        checked = self._backups.check(call, request.manifest, request.first_part)
         return backup_pb2.CheckRestoreResponse(
             keys=checked.keys,
             keys_replaced=checked.keys_replaced,
             backup_public_key=checked.public_key,
             recoverable=checked.is_recoverable,
+            review=backup_pb2.RestoreReview(**asdict(checked.review)) if checked.review else None,
         )
 
     def StartRestore(

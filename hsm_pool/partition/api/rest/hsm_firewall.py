@@ -5,20 +5,14 @@ Requests for any other host name reach the pool's own ports, which act as a priv
 
 from __future__ import annotations
 
-import json
 from pathlib import Path
-from typing import Final
 
-from hsm_pool.common.azure import azure_hosts, isolated_addresses
+from hsm_pool.common.azure import azure_hosts, firewall, isolated_addresses
 from hsm_pool.common.azure.firewall import Firewall
-from hsm_pool.common.files import spare_files
 from hsm_pool.errors import PermissionDenied
 from hsm_pool.partition.api.http.messages import HttpRequest
 from hsm_pool.partition.api.rest.call import OWN_ROUTES
 from hsm_pool.partition.services.pipeline.authorization import Caller
-
-_FILE_BYTES_MAX: Final = 256 * 1024
-_CLOSED: Final = Firewall(networks=(), trusted_services=False)
 
 
 class DeniedByFirewall(PermissionDenied):
@@ -29,8 +23,8 @@ class HsmFirewall:
     """Thread-safe. ``file`` is checked for every request, so a change applies as soon as it is written."""
 
     def __init__(self, file: Path) -> None:
-        self._copies = spare_files.copies(file)
-        self._cached: tuple[object, Firewall] = (None, _CLOSED)
+        self._file = file
+        self._cached: tuple[object, Firewall] = (None, Firewall())
 
     def denial(self, request: HttpRequest, caller: Caller) -> DeniedByFirewall | None:
         is_public_endpoint = (
@@ -39,7 +33,7 @@ class HsmFirewall:
         # Azure does not have the simulator's own routes, which also carry its logs and policy assignments.
         if not is_public_endpoint or request.target.startswith(OWN_ROUTES):
             return None
-        rules = self._rules()
+        rules = firewall.in_force(self._file, self._read)
         address = caller.public_address or isolated_addresses.visible(request.address)
         if rules.admits(
             address, private_network=caller.private_network, trusted_service=caller.trusted_service
@@ -55,22 +49,11 @@ class HsmFirewall:
             cause = f"it allows no public address, and the client address is {address}"
         return DeniedByFirewall(f"the Managed HSM's firewall denies the request: {cause}", address=address)
 
-    def _rules(self) -> Firewall:
-        for copy in self._copies:
-            try:
-                return self._read(copy)
-            except FileNotFoundError:
-                continue
-            except (OSError, ValueError, KeyError, TypeError):
-                return _CLOSED  # the supervisor writes the file again when the pool starts
-        return Firewall()
-
     def _read(self, path: Path) -> Firewall:
         status = path.stat()
         identity = status.st_ino, status.st_size, status.st_ctime_ns
         cached_identity, rules = self._cached
         if identity != cached_identity:
-            with path.open("rb") as file:
-                rules = Firewall.from_fields(json.loads(file.read(_FILE_BYTES_MAX)))
+            rules = firewall.read(path)
             self._cached = identity, rules
         return rules

@@ -15,7 +15,7 @@ from typing import Generic, TypeVar
 from hsm_pool import limits
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import BackupRefused, InvalidField, RestoreState, VersionsDiffer
-from hsm_pool.partition.backup import bundle, contents, principals
+from hsm_pool.partition.backup import bundle, contents, principals, protections
 from hsm_pool.partition.backup.bundle import Domain, Manifest, Sealer, Snapshot
 from hsm_pool.partition.backup.contents import Stored, StoredObject
 from hsm_pool.partition.core.access import roles
@@ -40,6 +40,7 @@ from hsm_pool.partition.core.model import (
 from hsm_pool.partition.core.objects import lifecycle, object_names, pool_limits
 from hsm_pool.partition.core.state import State, View
 from hsm_pool.partition.deadline import boot_time
+from hsm_pool.partition.firmware.running import running
 from hsm_pool.partition.runtime import backup_keys, last_backup
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.serving import Serving
@@ -48,13 +49,17 @@ from hsm_pool.partition.services.pipeline.call import Call, ObjectReference
 from hsm_pool.partition.services.pipeline.mutations import Request
 from hsm_pool.partition.store import record_levels
 from hsm_pool.partition.store.committer import Mutation
-from mhsm.record.v1.record_pb2 import PoolHeader
+from mhsm.record.v1.record_pb2 import BackupOrigin, DomainFileIdentity, PoolHeader
 from security_domain import container
 from security_domain.encoding import canonical
 
 A = TypeVar("A")
 _SNAPSHOT_SECONDS = 600.0
 _SNAPSHOTS_MAX = 4
+_SETTINGS_UNKNOWN = (
+    "this backup does not record its pool's settings and officers, so this pool may be weaker; compare them "
+    "with your own records (mhsm help recovery)"
+)
 
 
 @dataclass(slots=True)
@@ -62,6 +67,7 @@ class _Backup:
     sealer: Sealer
     snapshot: Snapshot
     parts: list[tuple[Stored, ...]]
+    origin: BackupOrigin
     digests: dict[int, bytes] = field(default_factory=dict)
     unreadable: set[str] = field(default_factory=set)
     """OBJECT/VERSION of the versions that the parts contain only as placeholders."""
@@ -81,6 +87,15 @@ class StartedBackup:
 
 
 @dataclass(frozen=True, slots=True)
+class Review:
+    """See RestoreReview in backup.proto."""
+
+    exceptions: list[str]
+    newest_file_digest: bytes
+    newest_file_sharing: int
+
+
+@dataclass(frozen=True, slots=True)
 class CheckedBackup:
     keys: int
     keys_replaced: int
@@ -89,6 +104,7 @@ class CheckedBackup:
     """The public half of the backup key that opened the backup."""
     is_recoverable: bool | None
     """Whether its security domain has that key. None for an earlier generation, whose file the pool lacks."""
+    review: Review | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,9 +168,11 @@ class Backups:
             objects = source.state.object_count()
             pool_id = self._partition.settings.pool_id
             snapshot = Snapshot(pool_id, head.sequence, head.digest, objects, self._checkpoints())
-            sealer = Sealer(backup_id, *self._domain_and_key(serving))
+            header = self._header()
+            sealer = Sealer(backup_id, *self._domain_and_key(serving, header))
+            origin = protections.origin(self._partition.settings, source.state, header.security_domain_file)
             parts = contents.into_parts(contents.of_pool(source.state))
-            backup = _Backup(sealer, snapshot, parts, used_at=boot_time())
+            backup = _Backup(sealer, snapshot, parts, origin, used_at=boot_time())
             self._make_room()
             self._backups[backup_id] = backup
             return backup.started
@@ -176,7 +194,8 @@ class Backups:
                 )
             backup.used_at = boot_time()
         lost: list[ObjectVersion] = []
-        plaintext = contents.serialize_part(serving.keyring(), backup.parts[index], lost.append)
+        origin = backup.origin if index == 0 else None
+        plaintext = contents.serialize_part(serving.keyring(), backup.parts[index], lost.append, origin)
         content = backup.sealer.content_key.seal(index, plaintext.reveal())
         for version in lost:
             serving.replica.unreadable.add(version.object_id, version.version_id)
@@ -224,11 +243,13 @@ class Backups:
 
     # -- restoring -----------------------------------------------------------------------
 
-    def check(self, call: Call, manifest: bytes) -> CheckedBackup:
+    def check(self, call: Call, manifest: bytes, first_part: bytes = b"") -> CheckedBackup:
         """Check that this pool can restore a backup, without changing anything.
 
+        With ``first_part``, also compare this pool with the backup's.
+
         Raises:
-            BackupRefused: The manifest is invalid or cannot be decrypted by this pool.
+            BackupRefused: The manifest or the part is invalid, or cannot be decrypted by this pool.
         """
         serving = self._partition.serving()
         opened = self._open(serving, _manifest(manifest))
@@ -239,7 +260,28 @@ class Backups:
         is_recoverable = None
         if opened.generation == domain.generation:
             is_recoverable = public_key == domain.backup_public_key
-        return CheckedBackup(opened.snapshot.keys, replaced, public_key, is_recoverable)
+        review = self._review(serving, opened, _part(first_part)) if first_part else None
+        return CheckedBackup(opened.snapshot.keys, replaced, public_key, is_recoverable, review)
+
+    def _review(self, serving: Serving, manifest: Manifest, first_part: bytes) -> Review:
+        settings = self._partition.settings
+        origin = contents.origin_in(bundle.open_part(manifest, 0, first_part))
+        own = protections.origin(
+            settings, serving.replica.snapshot.state, self._header().security_domain_file
+        )
+        # A pool that was never patched has no floor, but its code has a security version.
+        floor = own.protections[protections.SECURITY_VERSION]
+        floor.level = max(floor.level, running().security_version)
+        # A new pool can have the lost pool's ID, but not its audit logs.
+        is_same_pool = self._names_own_audit_log(manifest.snapshot)
+        files = [own.domain_file] if own.domain_file.generation == manifest.generation else []
+        if origin.format == protections.FORMAT:
+            files.append(origin.domain_file)
+            exceptions = protections.exceptions(origin, own, settings, is_same_pool=is_same_pool)
+        else:
+            exceptions = [] if is_same_pool else [_SETTINGS_UNKNOWN]
+        newest = max(files, key=lambda file: file.sharing, default=DomainFileIdentity())
+        return Review(exceptions, newest.digest, newest.sharing)
 
     def start_restore(self, call: Call, manifest: bytes, request_key: bytes) -> RestoreStatus:
         """Start a full restore. The pool serves no keys until the restore ends.
@@ -391,7 +433,8 @@ class Backups:
             head, keys = source.head, source.keys
             snapshot = Snapshot(self._partition.settings.pool_id, head.sequence, head.digest, 1)
             plaintext = contents.serialize_part(keys, stored)
-            return bundle.seal_object_backup(*self._domain_and_key(serving), snapshot, plaintext.reveal())
+            domain, key = self._domain_and_key(serving, self._header())
+            return bundle.seal_object_backup(domain, key, snapshot, plaintext.reveal())
 
         decision = roles.permitted(call.access_to_object(target), decide)
         conflict_message = f"{target.object_id.label} or the caller's roles kept changing during the backup"
@@ -477,8 +520,8 @@ class Backups:
         assert header is not None
         return header
 
-    def _domain_and_key(self, serving: Serving) -> tuple[Domain, SecretBytes]:
-        header = self._header()
+    @staticmethod
+    def _domain_and_key(serving: Serving, header: PoolHeader) -> tuple[Domain, SecretBytes]:
         domain = container.parse(header.security_domain_file)
         keys = serving.keyring()
         backup_keys.require_match(keys, header)

@@ -273,16 +273,20 @@ class CheckRestoreRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     MANIFEST_FIELD_NUMBER: _builtins.int
+    FIRST_PART_FIELD_NUMBER: _builtins.int
     manifest: _builtins.bytes
     """From FinishBackupResponse."""
+    first_part: _builtins.bytes
+    """The backup's part 0, which has its pool's settings. If it is set, the response has a review."""
     def __init__(
         self,
         *,
         manifest: _builtins.bytes = ...,
+        first_part: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["manifest", b"manifest"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["first_part", b"first_part", "manifest", b"manifest"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -298,6 +302,7 @@ class CheckRestoreResponse(_message.Message):
     KEYS_REPLACED_FIELD_NUMBER: _builtins.int
     BACKUP_PUBLIC_KEY_FIELD_NUMBER: _builtins.int
     RECOVERABLE_FIELD_NUMBER: _builtins.int
+    REVIEW_FIELD_NUMBER: _builtins.int
     keys: _builtins.int
     """Keys in the backup."""
     keys_replaced: _builtins.int
@@ -306,6 +311,10 @@ class CheckRestoreResponse(_message.Message):
     """The X25519 public key to which the backup is encrypted. A recovery needs a security-domain file with this key."""
     recoverable: _builtins.bool
     """Whether the security domain in force has that key. Absent for a backup of an earlier generation."""
+    @_builtins.property
+    def review(self) -> Global___RestoreReview:
+        """Absent if the request has no first_part, or if the partition runs a release before 1.9."""
+
     def __init__(
         self,
         *,
@@ -313,16 +322,51 @@ class CheckRestoreResponse(_message.Message):
         keys_replaced: _builtins.int = ...,
         backup_public_key: _builtins.bytes = ...,
         recoverable: _builtins.bool | None = ...,
+        review: Global___RestoreReview | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_recoverable", b"_recoverable", "recoverable", b"recoverable"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_recoverable", b"_recoverable", "recoverable", b"recoverable", "review", b"review"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_recoverable", b"_recoverable", "backup_public_key", b"backup_public_key", "keys", b"keys", "keys_replaced", b"keys_replaced", "recoverable", b"recoverable"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_recoverable", b"_recoverable", "backup_public_key", b"backup_public_key", "keys", b"keys", "keys_replaced", b"keys_replaced", "recoverable", b"recoverable", "review", b"review"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__recoverable: _TypeAlias = _typing.Literal["recoverable"]  # noqa: Y015
     _WhichOneofArgType__recoverable: _TypeAlias = _typing.Literal["_recoverable", b"_recoverable"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType__recoverable) -> _WhichOneofReturnType__recoverable | None: ...
 
 Global___CheckRestoreResponse: _TypeAlias = CheckRestoreResponse  # noqa: Y015
+
+@_typing.final
+class RestoreReview(_message.Message):
+    """How this pool differs from the one that a backup was taken from. A restore changes none of this."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    EXCEPTIONS_FIELD_NUMBER: _builtins.int
+    NEWEST_FILE_DIGEST_FIELD_NUMBER: _builtins.int
+    NEWEST_FILE_SHARING_FIELD_NUMBER: _builtins.int
+    newest_file_digest: _builtins.bytes
+    """SHA-256 of the newest security-domain file of the backup's generation that the pool or the backup knows.
+    Empty if neither knows one.
+    """
+    newest_file_sharing: _builtins.int
+    """The "sharing" field of that file, which increases with each change of officers."""
+    @_builtins.property
+    def exceptions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Each protection that this pool lacks, with its remedy, or one line that says that the settings are unknown."""
+
+    def __init__(
+        self,
+        *,
+        exceptions: _abc.Iterable[_builtins.str] | None = ...,
+        newest_file_digest: _builtins.bytes = ...,
+        newest_file_sharing: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["exceptions", b"exceptions", "newest_file_digest", b"newest_file_digest", "newest_file_sharing", b"newest_file_sharing"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RestoreReview: _TypeAlias = RestoreReview  # noqa: Y015
 
 @_typing.final
 class StartRestoreRequest(_message.Message):

@@ -2119,6 +2119,7 @@ class BackupPart(_message.Message):
     VAULTS_FIELD_NUMBER: _builtins.int
     VAULT_AUTHORITIES_FIELD_NUMBER: _builtins.int
     PAYMENT_LMKS_FIELD_NUMBER: _builtins.int
+    ORIGIN_FIELD_NUMBER: _builtins.int
     payment_lmks: _builtins.bytes
     """A mhsm.payment.v1.StoredLmks message; in one part of a full backup of a pool that has had LMKs."""
     @_builtins.property
@@ -2141,6 +2142,10 @@ class BackupPart(_message.Message):
     def vault_authorities(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """The seed of each vault's built-in CAs; empty in older backups."""
 
+    @_builtins.property
+    def origin(self) -> Global___BackupOrigin:
+        """In the first part of a full backup. Releases before 1.9 neither write nor read it."""
+
     def __init__(
         self,
         *,
@@ -2150,16 +2155,152 @@ class BackupPart(_message.Message):
         vaults: _abc.Iterable[Global___VaultRecord] | None = ...,
         vault_authorities: _abc.Iterable[_builtins.bytes] | None = ...,
         payment_lmks: _builtins.bytes | None = ...,
+        origin: Global___BackupOrigin | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_payment_lmks", b"_payment_lmks", "payment_lmks", b"payment_lmks"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_payment_lmks", b"_payment_lmks", "origin", b"origin", "payment_lmks", b"payment_lmks"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_payment_lmks", b"_payment_lmks", "keys", b"keys", "payment_lmks", b"payment_lmks", "principals", b"principals", "role_definitions", b"role_definitions", "vault_authorities", b"vault_authorities", "vaults", b"vaults"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_payment_lmks", b"_payment_lmks", "keys", b"keys", "origin", b"origin", "payment_lmks", b"payment_lmks", "principals", b"principals", "role_definitions", b"role_definitions", "vault_authorities", b"vault_authorities", "vaults", b"vaults"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__payment_lmks: _TypeAlias = _typing.Literal["payment_lmks"]  # noqa: Y015
     _WhichOneofArgType__payment_lmks: _TypeAlias = _typing.Literal["_payment_lmks", b"_payment_lmks"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType__payment_lmks) -> _WhichOneofReturnType__payment_lmks | None: ...
 
 Global___BackupPart: _TypeAlias = BackupPart  # noqa: Y015
+
+@_typing.final
+class BackupOrigin(_message.Message):
+    """What a full backup records about its pool. A restore compares it with its own pool, and applies none of it."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class ProtectionsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        @_builtins.property
+        def value(self) -> Global___Protection: ...
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: Global___Protection | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _typing.Literal["value", b"value"]  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    FORMAT_FIELD_NUMBER: _builtins.int
+    PROTECTIONS_FIELD_NUMBER: _builtins.int
+    DOMAIN_FILE_FIELD_NUMBER: _builtins.int
+    format: _builtins.int
+    """1. With any other value, the settings count as unknown."""
+    @_builtins.property
+    def protections(self) -> _containers.MessageMap[_builtins.str, Global___Protection]:
+        """The settings that affect access, by name."""
+
+    @_builtins.property
+    def domain_file(self) -> Global___DomainFileIdentity:
+        """The security-domain file that was in force."""
+
+    def __init__(
+        self,
+        *,
+        format: _builtins.int = ...,
+        protections: _abc.Mapping[_builtins.str, Global___Protection] | None = ...,
+        domain_file: Global___DomainFileIdentity | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["domain_file", b"domain_file"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["domain_file", b"domain_file", "format", b"format", "protections", b"protections"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BackupOrigin: _TypeAlias = BackupOrigin  # noqa: Y015
+
+@_typing.final
+class Protection(_message.Message):
+    """A setting that affects access. A pool lacks it if its own level is lower, or is equal with further grants."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    VALUE_FIELD_NUMBER: _builtins.int
+    LEVEL_FIELD_NUMBER: _builtins.int
+    GRANTS_FIELD_NUMBER: _builtins.int
+    REMEDY_FIELD_NUMBER: _builtins.int
+    CLOUD_COMMAND_FIELD_NUMBER: _builtins.int
+    value: _builtins.str
+    """The setting as text."""
+    level: _builtins.int
+    """A higher level is stricter."""
+    remedy: _builtins.str
+    """How an operator gives another pool this value."""
+    cloud_command: _builtins.str
+    """A command that replaces the remedy in the simulated cloud. It can contain HSM-NAME and SUBSCRIPTION-ID."""
+    @_builtins.property
+    def grants(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """What the setting admits, such as networks."""
+
+    def __init__(
+        self,
+        *,
+        value: _builtins.str = ...,
+        level: _builtins.int = ...,
+        grants: _abc.Iterable[_builtins.str] | None = ...,
+        remedy: _builtins.str = ...,
+        cloud_command: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cloud_command", b"cloud_command", "grants", b"grants", "level", b"level", "remedy", b"remedy", "value", b"value"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Protection: _TypeAlias = Protection  # noqa: Y015
+
+@_typing.final
+class DomainFileIdentity(_message.Message):
+    """Identifies one security-domain file. A change of officers creates another file of the same generation."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DIGEST_FIELD_NUMBER: _builtins.int
+    GENERATION_FIELD_NUMBER: _builtins.int
+    SHARING_FIELD_NUMBER: _builtins.int
+    REQUIRED_FIELD_NUMBER: _builtins.int
+    OFFICERS_FIELD_NUMBER: _builtins.int
+    digest: _builtins.bytes
+    """SHA-256 of the file."""
+    generation: _builtins.int
+    """The file's generation."""
+    sharing: _builtins.int
+    """Increases with each change of officers in that generation."""
+    required: _builtins.int
+    """The quorum."""
+    @_builtins.property
+    def officers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The thumbprints of the officers' certificates."""
+
+    def __init__(
+        self,
+        *,
+        digest: _builtins.bytes = ...,
+        generation: _builtins.int = ...,
+        sharing: _builtins.int = ...,
+        required: _builtins.int = ...,
+        officers: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "generation", b"generation", "officers", b"officers", "required", b"required", "sharing", b"sharing"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DomainFileIdentity: _TypeAlias = DomainFileIdentity  # noqa: Y015
 
 @_typing.final
 class BackupKey(_message.Message):
