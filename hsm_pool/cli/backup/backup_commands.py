@@ -139,6 +139,9 @@ def create(output: str, partition: int | None, common: CommonOptions) -> None:
 def check(location: str, domain_file: Path | None, offline: bool, common: CommonOptions) -> None:
     """Check whether a backup can be restored in this pool and in a recovery, without changing anything.
 
+    It warns of each protection of the backup's pool that this pool lacks, and of a --security-domain file
+    that a change of officers has superseded.
+
     If there is no pool yet, or it is not activated, --security-domain implies --offline. If the pool is
     stopped, or --data-dir names no pool, the exit code is 5.
     """
@@ -173,8 +176,8 @@ def _check_without_pool(location: str, domain_file: Path, common: CommonOptions)
     with progress_bars(as_json=common.as_json) as progress:
         backups.verify_parts(source, manifest, progress)
     warn(
-        "no pool was used, so the manifest's authenticity and the backup key were not verified; "
-        "the file of a cancelled ceremony can have the same pool and generation"
+        "no pool was used, so the manifest's authenticity, the backup key and the officers were not "
+        "verified; a superseded file, or that of a cancelled ceremony, can have the same pool and generation"
     )
     common.report(
         {
@@ -183,9 +186,11 @@ def _check_without_pool(location: str, domain_file: Path, common: CommonOptions)
             "has_unreadable_versions": _warn_if_unreadable(source),
             "recovery_verified": False,
             "not_verified": ["manifest", "backup_key"],
+            "security_domain_superseded": None,
             **_manifest_summary(manifest),
         },
-        text=f"the backup is complete, and names the pool and generation of {domain_file}",
+        text=f"the backup is complete, and names the pool and generation of {domain_file}\n"
+        + _taken(manifest),
         next_steps="to verify the rest, upload that file to a new pool, and check again\nmhsm help recovery",
     )
 
@@ -194,10 +199,12 @@ def _check_in_pool(location: str, domain_file: Path | None, common: CommonOption
     with common.connect() as pool, progress_bars(as_json=common.as_json) as progress:
         source = backups.locate(location)
         manifest = backups.manifest_of(source)
-        counts = pool.call(backup_calls.check_restore(manifest))
+        counts = backups.check(pool, source, manifest)
         backups.verify_parts(source, manifest, progress)
     is_verified = recovery_check.verify(counts, json.loads(manifest)["generation"], domain_file)
+    is_superseded = recovery_check.warn_if_superseded(counts, domain_file) if domain_file else None
     has_unreadable = _warn_if_unreadable(source)
+    exceptions = _warn_of_exceptions(counts)
     # A drill ends here, so suggest the command that destroys nothing.
     command = "restore-key NAME" if counts.keys_replaced else "restore"
     common.report(
@@ -206,12 +213,26 @@ def _check_in_pool(location: str, domain_file: Path | None, common: CommonOption
             "keys_replaced": counts.keys_replaced,
             "has_unreadable_versions": has_unreadable,
             "recovery_verified": is_verified,
+            "security_domain_superseded": is_superseded,
+            "exceptions": exceptions,
             **_manifest_summary(manifest),
         },
         text=f"{format_count(counts.keys, 'object')} can be restored; "
-        f"a full restore destroys the {counts.keys_replaced} here",
+        f"a full restore destroys the {counts.keys_replaced} here\n{_taken(manifest)}",
         next_steps=f"mhsm backup {command} --from {quote(location)}",
     )
+
+
+def _taken(manifest: bytes) -> str:
+    return (
+        f"the backup was taken at {backups.created(manifest)}; it lacks any later change, even a revocation"
+    )
+
+
+def _warn_of_exceptions(checked: backup_pb2.CheckRestoreResponse) -> list[str]:
+    for exception in checked.review.exceptions:
+        warn(exception)
+    return list(checked.review.exceptions)
 
 
 def _warn_if_unreadable(source: Location, key: keys_pb2.Key | None = None) -> bool:
@@ -231,13 +252,18 @@ def restore(location: str, yes: bool, common: CommonOptions) -> None:
     Roles and vaults are replaced too. If the backup contains Payment HSM local master keys (LMKs), they
     replace the pool's LMKs.
 
+    The restore changes no setting and no officer. Before its confirmation, it shows the backup's date, and
+    each protection of the backup's pool that this pool lacks.
+
     After a restore from another pool, the principals development and administrator have the access that they
     had there. For any other principal, the command prints the commands that return its access.
     """
     source = backups.locate(location)
     with common.connect() as pool:
         manifest = backups.manifest_of(source)
-        counts = pool.call(backup_calls.check_restore(manifest))
+        counts = backups.check(pool, source, manifest)
+        echo(_taken(manifest), err=True)
+        exceptions = _warn_of_exceptions(counts)
         _warn_if_unreadable(source)
         source_pool_id = _manifest_summary(manifest)["source_pool_id"]
         lmk_hint = ""
@@ -259,7 +285,12 @@ def restore(location: str, yes: bool, common: CommonOptions) -> None:
         principals, steps = lost_access.summarize(pool, source, source_pool_id)
     text = "1 object is restored" if counts.keys == 1 else f"{counts.keys} objects are restored"
     common.report(
-        {"restore": restores.to_document(state), "principals_without_access": principals},
+        {
+            "restore": restores.to_document(state),
+            "principals_without_access": principals,
+            "created": backups.created(manifest),
+            "exceptions": exceptions,
+        },
         text=text,
         next_steps="\n".join([*steps, "mhsm status"]) + lmk_hint,
     )
