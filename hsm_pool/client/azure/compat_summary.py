@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final, Protocol
 
 from hsm_pool import limits
-from hsm_pool.common.azure.compat_rules import AZURE_POLICY, service_of
+from hsm_pool.common.azure.compat_rules import AZURE_POLICY, RESTORE_EXCEPTION, service_of
 
 POLICY_GAP: Final = "Azure Policy findings may be missing"
 
@@ -54,7 +54,8 @@ def summary_lines(
     Args:
         findings: The records of those requests.
         per_rule_max: How many findings to show for each rule; None shows all. Policy violations are always
-            shown in full, because listing them is the purpose of an audit-only run.
+            shown in full, because listing them is the purpose of an audit-only run. So are the exceptions of
+            a restore, each of which has its own remedy.
         source: Returns the label that says where a finding occurred.
         noun: What the heading calls a record.
     """
@@ -68,7 +69,7 @@ def summary_lines(
         noun += "s"
     lines = [f"{total} Azure compatibility {noun}:"]
     for rule, group in by_rule.items():
-        shown = group if rule == AZURE_POLICY.name else group[:per_rule_max]
+        shown = group if rule in (AZURE_POLICY.name, RESTORE_EXCEPTION.name) else group[:per_rule_max]
         lines.append(f"{rule}: {group[0].azure}")
         lines += [f"  {entry.count}x {source(entry)}: {entry.message}" for entry in shown]
         if len(shown) < len(group):

@@ -18,7 +18,7 @@ from contextlib import closing
 from dataclasses import asdict, dataclass, field
 from itertools import product
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 from urllib.parse import urlencode
 
 from hsm_pool import limits
@@ -43,6 +43,7 @@ from hsm_pool.data_directory.cloud_settings import BLOB_DOMAIN, LOOPBACK
 PATH: Final = "/backup-route?"
 _CREDENTIAL_FILE: Final = "token-issuer/courier-credential"
 """In the first pool's data directory. The cloud processes of all its Managed HSMs run as one user."""
+_TRUNCATED: Final = "... (see statusDetails)"
 _STORAGE_HOST: Final = re.compile(r"([a-z0-9]+)(-[a-z]+)?\.[a-z0-9.]+\.core\.windows\.net")
 """Any endpoint of an account, such as that of another service, its secondary region or its private link."""
 
@@ -86,13 +87,24 @@ def request_route(directory: Path, job: Job) -> Route:
     Raises:
         OSError: The job is rejected, or the first pool does not respond.
     """
+    return Route(**_request(directory, {"job": json.dumps(asdict(job))}))
+
+
+def report_exception(directory: Path, message: str) -> None:
+    """Record a notice in the first pool, where ``mhsm run`` finds it. Raise OSError."""
+    if len(message) > limits.FINDING_MESSAGE_LENGTH_MAX:  # a truncated command must not look complete
+        message = message[: limits.FINDING_MESSAGE_LENGTH_MAX - len(_TRUNCATED)] + _TRUNCATED
+    _request(directory, {"exception": message})
+
+
+def _request(directory: Path, query: dict[str, str]) -> dict[str, Any]:
     try:
         port = routes.read(directory / routes.FILE).api_port
         headers = {"Authorization": (directory / _CREDENTIAL_FILE).read_bytes()}
         with closing(http.client.HTTPConnection(LOOPBACK, port, limits.BLOB_LOOKUP_SECONDS)) as cloud:
-            cloud.request("GET", PATH + urlencode({"job": json.dumps(asdict(job))}), headers=headers)
+            cloud.request("GET", PATH + urlencode(query), headers=headers)
             response = cloud.getresponse()
-            return Route(**Response(response.status, json.load(response)).result())
+            return dict(Response(response.status, json.load(response)).result())
     except ApiError as error:
         raise OSError(str(error)) from None
     except (OSError, ValueError, http.client.HTTPException):
@@ -101,7 +113,7 @@ def request_route(directory: Path, job: Job) -> Route:
 
 @dataclass(frozen=True, slots=True)
 class BackupRouter:
-    """Responds to :func:`request_route`. Thread-safe.
+    """Responds to :func:`request_route` and :func:`report_exception`. Thread-safe.
 
     Attributes:
         directory: The first pool's data directory.
@@ -123,6 +135,9 @@ class BackupRouter:
     def handle(self, request: Request) -> Response:
         if not hmac.compare_digest(request.headers.get("authorization", "").encode(), self._credential):
             raise _denied("only a Managed HSM can request the route of a backup")
+        if "exception" in request.query:
+            self.compat.report(request, compat_rules.RESTORE_EXCEPTION, request.query["exception"])
+            return Response(200, {})
         job = Job(**json.loads(request.query["job"]))
         route = self._route(job, routes.read(self.directory / routes.FILE))
         self._report_findings(request, job)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -14,12 +15,11 @@ from azure.core.credentials import AccessToken, AzureSasCredential
 from hsm_pool.client import backups
 from hsm_pool.client.azure.azure_blobs import BlobFolder, parse_url
 from hsm_pool.client.azure.azure_environment import write_authorities
-from hsm_pool.client.builders import backup_calls
 from hsm_pool.client.connection import Connection, token_partition
-from hsm_pool.client.locations import open_location
+from hsm_pool.client.locations import Location, open_location
 from hsm_pool.client.pool import Pool
 from hsm_pool.cloud.blobs import sas
-from hsm_pool.cloud.blobs.backups import Job, Route, request_route
+from hsm_pool.cloud.blobs.backups import Job, Route, report_exception, request_route
 from hsm_pool.cloud.process.backup_courier import DOWNLOADS, JOB_SECONDS_MAX, JobFailed, Outcome
 from hsm_pool.common.azure import azure_hosts
 from hsm_pool.common.azure.backup_job import KEY_NOT_RESTORED
@@ -27,6 +27,8 @@ from hsm_pool.common.files.atomic_write import write_atomically
 from hsm_pool.data_directory.cloud_settings import BLOB_CA_CERTIFICATE
 from hsm_pool.errors import InvalidField, MHSMError
 
+_DETAILS_LENGTH_MAX: Final = 5_000
+"""A partition reads at most 64 KiB of a job's status, in which JSON can use 12 bytes for a character."""
 _BACKED_UP_FILE: Final = "backed-up"
 """An empty file in the cloud process's directory, which exists once a backup job has succeeded."""
 
@@ -112,7 +114,7 @@ class BackupWork:
                 case "backup":
                     return backups.take(pool, location, progress).warning
                 case "check_restore":
-                    pool.call(backup_calls.check_restore(backups.manifest_of(location)))
+                    return self._review(pool, location)
                 case "restore":
                     return self._restore(pool, location, progress)
                 case "restore_key":
@@ -128,9 +130,30 @@ class BackupWork:
         with TemporaryDirectory(dir=self._downloads) as directory:
             copy = open_location(directory)
             backups.download(pool, location, copy, progress)
-            warning = backups.restore_warning(location)
+            warnings = (backups.restore_warning(location), self._review(pool, copy))
             backups.restore(pool, copy, progress)
-        return warning
+        return "\n".join(filter(None, warnings))
+
+    def _review(self, pool: Pool, location: Location) -> str:
+        """Return the backup's date and exceptions, or "" if there is no exception.
+
+        Azure's clients do not show the details of a successful job, so each exception is also a notice.
+        """
+        manifest = backups.manifest_of(location)
+        exceptions = backups.check(pool, location, manifest).review.exceptions
+        if not exceptions:
+            return ""
+        created = backups.created(manifest)
+        if self._first_pool:
+            with suppress(OSError):  # a notice never fails a job
+                for exception in exceptions:
+                    report_exception(
+                        self._first_pool, f"gave {self._hsm_name} a backup of {created}: {exception}"
+                    )
+        text = "\n".join([f"the backup was taken at {created}", *exceptions])
+        if len(text) > _DETAILS_LENGTH_MAX:
+            return f"{text[:_DETAILS_LENGTH_MAX]}... (mhsm backup check shows the rest)"
+        return text
 
     def _new_folder(self, request: Mapping[str, Any]) -> str:
         name, host = self._hsm_name or self._connection.pool_id, request.get("host", "").lower()

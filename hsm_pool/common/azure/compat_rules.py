@@ -345,6 +345,16 @@ BACKUP_OUTSIDE_STORE: Final = CompatRule(
     service="Managed HSM",
     notice=True,
 )
+RESTORE_EXCEPTION: Final = CompatRule(
+    "restore-exception",
+    "A full restore changes no setting and no officer, so the Managed HSM can lack protections of the one "
+    "that was backed up.",
+    "Follow the remedy of each exception before clients use the keys. The job's statusDetails has the full "
+    "text.",
+    "Managed HSM documentation on disaster recovery.",
+    service="Managed HSM",
+    notice=True,
+)
 HSM_RESOURCE: Final = CompatRule(
     "hsm-resource",
     "Azure rejects a Managed HSM with an unknown SKU or bypass, virtual network rules, or IP rules other "

@@ -41,6 +41,7 @@ from hsm_pool.common.azure.compat_rules import (
     LOST_CHANGES,
     PLACEHOLDER,
     REGION_LAG,
+    RESTORE_EXCEPTION,
 )
 from hsm_pool.data_directory.cloud_settings import hosted_directory
 from hsm_pool.errors import MHSMError, VaultNotFound
@@ -63,6 +64,7 @@ _SHOWN_NOTICES: Final = (
     EXCLUDED_REGION.name,
     LOST_CHANGES.name,
     REGION_LAG.name,
+    RESTORE_EXCEPTION.name,
 )
 """Other notices concern Azure's future, so only ``mhsm compat report`` shows them."""
 _DENIALS_TIMEOUT_SECONDS: Final = 2.0
