@@ -58,8 +58,9 @@ def record(directory: Path) -> None:
 
 
 def record_cloud_state(directory: Path) -> None:
-    """Add the files that the cloud process has created since the start."""
-    _add(directory, _CLOUD_STATE)
+    """Add the files that the cloud process has created since the start, and a new admission policy."""
+    policy = () if table.is_extension(directory) else (pool_files.ADMISSION_POLICY,)
+    _add(directory, (*_CLOUD_STATE, *policy))
 
 
 def _add(directory: Path, patterns: Iterable[str]) -> None:

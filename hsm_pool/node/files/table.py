@@ -174,6 +174,8 @@ KINDS: Final = (
     # The development firmware repository. TUF verifies it before a patch.
     Kind(Recovery.REQUIRED, ("policy/firmware/metadata/timestamp.json",), checks.json_object),
     Kind(Recovery.REQUIRED, ("policy/firmware/*",)),
+    # What a recovery copied from the lost directory: key sets, CA certificates and a firmware repository.
+    Kind(Recovery.REQUIRED, ("policy/inherited/*",)),
     # Restrictions, and the state of the local cloud.
     Kind(
         Recovery.REQUIRED,
