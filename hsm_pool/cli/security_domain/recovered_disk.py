@@ -88,9 +88,7 @@ def describe(disk: RecoveredDisk) -> list[str]:
         "  any later change is lost: a key or role that was revoked after it works again",
     ]
     if disk.missing_sequence:
-        lines.append(
-            f"  changes are missing: the disk lacks the lost pool's transaction {disk.missing_sequence}"
-        )
+        lines.append(f"  the disk lacks the lost pool's transaction {disk.missing_sequence}")
     if disk.testing:
         lines.append("  the new pool has test controls, which can defeat expiry and purge protection")
     if not disk.settings:

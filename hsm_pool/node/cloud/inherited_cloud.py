@@ -17,15 +17,19 @@ from hsm_pool import limits
 from hsm_pool.cloud import documents
 from hsm_pool.cloud.messages import ApiError
 from hsm_pool.cloud.resource_manager import state
+from hsm_pool.cloud.resource_manager.policy import assignments
+from hsm_pool.common.azure import firewall
 from hsm_pool.common.azure.azure_policy import pool_policy
 from hsm_pool.common.azure.azure_policy.pool_policy import PoolPolicy
 from hsm_pool.common.azure.firewall import Firewall
+from hsm_pool.common.files import spare_files
 from hsm_pool.common.files.regular_files import open_regular_file
 from hsm_pool.common.guids import GUID
 from hsm_pool.data_directory import development_client, pool_files
 from hsm_pool.node.cloud import losses
-from hsm_pool.node.disk_recovery.lost_pool import read_file
+from hsm_pool.node.disk_recovery.lost_pool import never_had, read_file
 from hsm_pool.node.files import table
+from hsm_pool.partition.backup import disk_review
 
 _ISSUER: Final = "token-issuer"
 _POLICY: Final = f"{_ISSUER}/{pool_policy.FILE}"
@@ -45,19 +49,51 @@ class InheritedCloud:
     """The assignments of the whole subscription."""
 
 
-def lost_firewall(directory: Path) -> Firewall:
+@dataclass(frozen=True, slots=True)
+class _Database:
+    secret: bytes = field(repr=False)
+    content: bytes = field(repr=False)
+    policy: PoolPolicy
+    """The assignments in it that partitions enforce."""
+
+
+def lost_firewall(directory: Path) -> Firewall | None:
+    """Return None if no file shows the rules."""
+    copy = _beside_admission_policy(directory, firewall.FILE)
+    # An additional Managed HSM has no resources.json, and a file with rules only if it has any.
+    had_none = never_had(directory, table.RESOURCES) and copy.parent.is_dir()
+    if _stored_resources(directory) is None and not spare_files.find(copy) and not had_none:
+        return None
     return state.firewall_of(_resources(directory, []).first_pool_network)
 
 
-def lost_policy(directory: Path) -> PoolPolicy | None:
-    """Return the assignments that the pool's partitions enforced, or None if their file is damaged."""
-    try:
-        file = (directory / pool_files.ADMISSION_POLICY).with_name(pool_policy.FILE)
-        return PoolPolicy.decode(read_file(file, limits.POOL_POLICY_BYTES_MAX))
-    except FileNotFoundError:
+def lost_policy(directory: Path, hsm_name: str) -> PoolPolicy | None:
+    """Return the assignments that the pool's partitions enforced, or None if no file shows them."""
+    copy = _beside_admission_policy(directory, pool_policy.FILE)
+    if policy := _stored_policy(copy):
+        return policy
+    if policy := _stored_policy(directory / _POLICY):
+        return first_pools_part(policy, hsm_name)
+    # Both files exist only after the first assignment, so their absence shows nothing.
+    if database := _database(directory):
+        return first_pools_part(database.policy, hsm_name)
+    if never_had(directory, table.DOCUMENTS) and copy.parent.is_dir() and not os.path.lexists(copy):
         return PoolPolicy()
-    except (OSError, ValueError):
-        return None
+    return None
+
+
+def first_pools_part(policy: PoolPolicy, hsm_name: str) -> PoolPolicy:
+    return policy.for_pool(state.FIRST_POOL_GROUP, hsm_name, is_first=True)
+
+
+def _beside_admission_policy(directory: Path, name: str) -> Path:
+    return (directory / pool_files.ADMISSION_POLICY).with_name(name)
+
+
+def _stored_policy(file: Path) -> PoolPolicy | None:
+    with suppress(OSError, ValueError):
+        return PoolPolicy.decode(read_file(file, limits.POOL_POLICY_BYTES_MAX))
+    return None
 
 
 def read(directory: Path, *, keeps_tenant: bool) -> InheritedCloud:
@@ -82,20 +118,25 @@ def read(directory: Path, *, keeps_tenant: bool) -> InheritedCloud:
     return cloud
 
 
-def has_identities(directory: Path) -> bool:
-    return os.path.lexists(directory / table.DOCUMENTS)
-
-
 def _was_there(directory: Path, name: str) -> bool:
     return os.path.lexists(directory / name) or name in pool_files.inventory_entries(directory)
 
 
-def _resources(directory: Path, warnings: list[str]) -> state.Resources:
+def _stored_resources(directory: Path) -> state.Resources | None:
     file = directory / table.RESOURCES
     with suppress(OSError, ValueError, state.StateUnreadable):
         return state.decode(read_file(file, state.FILE_BYTES_MAX), file)
-    if _was_there(directory, table.RESOURCES):
-        warnings.append(f"{file} is unusable, so the resource groups and additional Managed HSMs are lost")
+    return None
+
+
+def _resources(directory: Path, warnings: list[str]) -> state.Resources:
+    if resources := _stored_resources(directory):
+        return resources
+    if not never_had(directory, table.RESOURCES):
+        warnings.append(
+            f"{directory / table.RESOURCES} is unusable or missing, so any resource groups and additional "
+            "Managed HSMs are lost"
+        )
     # The pool's own copy of the rules. It is all that an additional Managed HSM or an extension has.
     return state.Resources(first_pool_network=losses.network_of(directory))
 
@@ -118,29 +159,33 @@ def _add_credentials(directory: Path, cloud: InheritedCloud) -> None:
 
 
 def _add_documents(directory: Path, cloud: InheritedCloud) -> None:
-    with suppress(OSError, ValueError, ApiError):
-        secret = read_file(directory / table.DOCUMENTS_KEY)
-        if len(secret) == _DOCUMENTS_KEY_BYTES:
-            cloud.files[table.DOCUMENTS_KEY] = secret
-            cloud.files[table.DOCUMENTS] = _settled_database(directory / table.DOCUMENTS, secret)
-    if table.DOCUMENTS not in cloud.files:
-        if _was_there(directory, table.DOCUMENTS):
+    database = _database(directory)
+    if database is None:
+        if not never_had(directory, table.DOCUMENTS):
             cloud.warnings.append(
-                f"{directory / table.DOCUMENTS} or its key is unusable, so Resource Manager's locks, policy "
-                "assignments, identities and other resources are lost"
+                f"{directory / table.DOCUMENTS} or its key is unusable or missing, so Resource Manager's "
+                "locks, Azure Policy assignments, identities and other resources are lost"
             )
         return
+    cloud.files[table.DOCUMENTS_KEY] = database.secret
+    cloud.files[table.DOCUMENTS] = database.content
     # Resource Manager would write this file again, but the partitions must have it when they start.
-    try:
-        policy = PoolPolicy.decode(read_file(directory / _POLICY, limits.POOL_POLICY_BYTES_MAX))
-    except (OSError, ValueError):
-        policy = lost_policy(directory) or PoolPolicy()
+    copy = _beside_admission_policy(directory, pool_policy.FILE)
+    policy = _stored_policy(directory / _POLICY) or _stored_policy(copy) or database.policy
     cloud.policy = PoolPolicy(policy.revision, policy.current)
     if policy.revision:
         cloud.files[_POLICY] = cloud.policy.encode()
 
 
-def _settled_database(source: Path, secret: bytes) -> bytes:
+def _database(directory: Path) -> _Database | None:
+    with suppress(OSError, ValueError, LookupError, ApiError):
+        secret = read_file(directory / table.DOCUMENTS_KEY)
+        if len(secret) == _DOCUMENTS_KEY_BYTES:
+            return _settled_database(directory / table.DOCUMENTS, secret)
+    return None
+
+
+def _settled_database(source: Path, secret: bytes) -> _Database:
     """Return a verified copy with the journal applied, and without the baseline of the test controls."""
     with tempfile.TemporaryDirectory(prefix="mhsm-recovery-") as scratch:
         copy = Path(scratch, source.name)
@@ -154,7 +199,9 @@ def _settled_database(source: Path, secret: bytes) -> bytes:
         with closing(documents.DocumentStore(copy, documents.encryption_key(secret))) as store:
             store.verify()
             store.forget_resets()
-        return copy.read_bytes()
+            checked = map(pool_policy.checked_on_write, assignments.assigned(store))
+            current = tuple(assignment for assignment in checked if assignment.rules)
+        return _Database(secret, copy.read_bytes(), PoolPolicy(1 if current else 0, current))
 
 
 def _add_tree(directory: Path, tree: str, cloud: InheritedCloud) -> None:
@@ -181,20 +228,9 @@ def _add_tree(directory: Path, tree: str, cloud: InheritedCloud) -> None:
     cloud.files |= files
 
 
-def describe_firewall(firewall: Firewall) -> str:
-    if firewall.networks is None:
-        return "all networks are admitted"
-    admitted = sorted(firewall.networks)
-    if firewall.private_network:
-        admitted.append("private endpoints")
-    if firewall.trusted_services:
-        admitted.append("trusted services")
-    return f"the firewall admits only {', '.join(admitted)}" if admitted else "the firewall admits nobody"
-
-
-def describe_policy(policy: PoolPolicy, hsm_name: str = "") -> str:
-    """``hsm_name`` selects the first pool's part of the subscription's assignments."""
-    if hsm_name:
-        policy = policy.for_pool(state.FIRST_POOL_GROUP, hsm_name, is_first=True)
-    names = {rule.assignment_name for each in policy.current for rule in each.rules}
-    return ", ".join(sorted(names)) or "none"
+def describe_policy(policy: PoolPolicy) -> str:
+    return disk_review.listed(
+        f"{each.rules[0].assignment_name} (rules {disk_review.digest_of_rules(each)})"
+        for each in policy.current
+        if each.rules
+    )

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import re
+import sys
 from collections import defaultdict
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
@@ -11,7 +13,8 @@ from typing import Final
 from hsm_pool.node.disk_recovery import keyspace
 from hsm_pool.node.disk_recovery.keyspace import DATABASE, InUse, Keyspace, Unusable
 from hsm_pool.node.disk_recovery.raft_history import RaftHistory
-from hsm_pool.node.etcd.wal import Log
+from hsm_pool.node.etcd import wal
+from hsm_pool.node.etcd.wal import Damage, Log
 from hsm_pool.node.provisioning.layout import STORE_PREFIX
 from hsm_pool.partition.backup import disk_copy
 from hsm_pool.partition.backup.disk_copy import DiskCopy
@@ -129,9 +132,23 @@ def _extract(store: Path, database: Path, content: Keyspace, pool_id: str) -> tu
 
 
 def _log_warnings(log: Log) -> tuple[str, ...]:
-    if log.damaged_end is None:
+    if log.damaged_end is None or _is_repaired(log.damaged_end):
         return ()
     warning = f"{log.damaged_end}, so later changes may be lost"
     if log.unreadable_bytes:
         warning += f": {log.unreadable_bytes} bytes are unusable, none of which is marked as committed"
     return (warning,)
+
+
+def _is_repaired(end: Damage) -> bool:
+    """Return whether a segment ends with its last record only because etcd has removed a torn one.
+
+    etcd then truncates the file and does not allocate it again. It keeps the original as NAME.broken.
+    """
+    if end.size_bytes:
+        return False
+    with suppress(OSError, ValueError):
+        original = wal.scan(end.segment.with_name(f"{end.segment.name}.broken"), sys.maxsize)
+        torn = next((record for record in original if isinstance(record, Damage)), None)
+        return torn is not None and 0 < torn.offset <= end.offset
+    return False

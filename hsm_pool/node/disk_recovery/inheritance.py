@@ -20,6 +20,7 @@ from hsm_pool.identity.issuer_key_cache import POOL_FIELD, KeySource
 from hsm_pool.node.disk_recovery.lost_pool import LostPool, read_file
 from hsm_pool.node.provisioning import pool_firmware
 from hsm_pool.node.provisioning.layout import ExternalIssuer, NewPool
+from hsm_pool.partition.backup import disk_review
 from hsm_pool.partition.firmware.locations import FIRST_ROOT
 
 
@@ -54,6 +55,7 @@ SETTINGS: Final = _classified(
         """,
         Rule.NEW: """
             admission_policy_file audit_directory client_endpoint client_identity client_plane client_url
+            copied_files copied_paths
             cluster_token data_directory disk_copy disk_review enclave_endpoint endpoint endpoints
             external_store fabric_plane hosted identity incarnation_file index initial_assignments
             initial_cluster key_users log_directory member_peer_urls metrics_endpoint node_endpoint node_plane
@@ -122,9 +124,7 @@ def _missing_file(*locations: str) -> str:
 
 
 def _authorities(partition: PartitionSettings) -> tuple[AttestationAuthority, ...]:
-    authorities = partition.attestation_authorities
-    if partition.has_development_issuer:
-        authorities = authorities[:-1]  # the built-in one
+    authorities = disk_review.added_authorities(partition)
     usable = [each for each in authorities if not _missing_file(each.keys, each.keys_ca_file)]
     return tuple(usable[: limits.ATTESTATION_AUTHORITIES_MAX - 1])
 

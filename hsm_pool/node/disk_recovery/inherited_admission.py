@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-import hashlib
+import os
 from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from hsm_pool import __version__, limits
 from hsm_pool.common.files import spare_files
-from hsm_pool.data_directory.pool_files import ADMISSION_POLICY
+from hsm_pool.data_directory.pool_files import ADMISSION_POLICY, inventory_entries
 from hsm_pool.errors import InvalidField
-from hsm_pool.node.disk_recovery.lost_pool import read_file
+from hsm_pool.node.disk_recovery.lost_pool import never_had, read_file
 from hsm_pool.partition.attestation import admission_policy
 from hsm_pool.partition.attestation.claims import Claims, DebugStatus
 from hsm_pool.partition.attestation.evidence import DISTRIBUTION, measurement
@@ -21,19 +23,26 @@ from security_domain.errors import UnreadableFile
 from security_domain.saved_text import decode
 
 
-def read(directory: Path) -> bytes:
-    """Return the policy or its spare, or b"" if the pool had the default policy."""
-    for copy in spare_files.copies(directory / ADMISSION_POLICY):
-        with suppress(OSError, ValueError):
-            if content := read_file(copy, 2 * limits.RELEASE_POLICY_BYTES_MAX):
-                return content
-    return b""
+@dataclass(frozen=True, slots=True)
+class LostPolicy:
+    document: bytes | None
+    """The policy that was in force: b"" for the default one, and None if the source does not show it."""
+    warning: str = ""
 
 
-def describe(document: bytes) -> str:
-    if not document:
-        return "default"
-    return f"custom, with the SHA-256 digest {hashlib.sha256(document).hexdigest()}"
+def read(directory: Path) -> LostPolicy:
+    file = directory / ADMISSION_POLICY
+    read_copy = partial(read_file, bytes_max=2 * limits.RELEASE_POLICY_BYTES_MAX)
+    document = b""
+    with suppress(OSError, ValueError, InvalidField):
+        document = admission_policy.document_in_force(file, read_copy)
+    if document:
+        if os.path.lexists(file) and read_copy(file) != document:
+            return LostPolicy(document, f"admission policy: {file} is invalid, so its spare was used")
+        return LostPolicy(document)
+    if spare_files.find(file) or ADMISSION_POLICY in inventory_entries(directory):
+        return LostPolicy(None, f"admission policy: {file} is lost or invalid, and has no valid spare")
+    return LostPolicy(b"" if never_had(directory, ADMISSION_POLICY) else None)
 
 
 def admits_new_partitions(document: bytes, pool_id: str) -> bool:

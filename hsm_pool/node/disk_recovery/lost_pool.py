@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 import uuid
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -17,6 +17,7 @@ from hsm_pool.common.files.regular_files import read_regular_file
 from hsm_pool.common.settings import PartitionSettings
 from hsm_pool.data_directory import auto_heal, cloud_settings, node_settings, pool_files
 from hsm_pool.data_directory.cloud_settings import CloudSettings
+from hsm_pool.identity.issuer_key_cache import POOL_FIELD
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.disk_recovery import sources
 
@@ -30,7 +31,7 @@ class LostPool:
     partition: PartitionSettings
     other_partitions: tuple[PartitionSettings, ...]
     directory: Path | None
-    """The node's data directory, or None if only the node is left."""
+    """The newest data directory, or None if only nodes are left."""
     pool_file: dict[str, Any]
     """The content of pool.json, or nothing if it is lost."""
     tenant: str
@@ -43,26 +44,30 @@ class LostPool:
     """None if the source lacks the controller's directory, which only the first of three machines has."""
 
 
-def find(stores: Sequence[Path], pool_id: str) -> LostPool | None:
-    """Return the settings beside the first of ``stores`` that has any. A data directory is preferred."""
+def find(stores: Sequence[Path], pool_id: str, outdated: Collection[Path] = ()) -> LostPool | None:
+    """Return the settings beside the first of ``stores`` that has any, and the first data directory.
+
+    A node in that directory is preferred, unless the directory is one of ``outdated``.
+    """
     nodes = dict.fromkeys(node for store in stores for node in _with_siblings(sources.node_of(store)))
     partitions = {node: partition for node in nodes if (partition := _partition(node, pool_id))}
     if not partitions:
         return None
     directories = {node: directory for node in partitions if (directory := _data_directory(node, pool_id))}
-    node = next(iter(directories or partitions))
-    directory = directories.get(node)
+    node, directory = next(iter(directories.items()), (None, None))
+    if node is None or directory in outdated:
+        node = next(iter(partitions))
     if any(os.path.lexists(each / cloud_identity.PURGE_PROTECTION_FILE) for each in partitions):
         partitions = {each: replace(found, purge_protection=True) for each, found in partitions.items()}
     partition = partitions.pop(node)
     tenant, name = _cloud_identity(node, pool_id)
-    cloud = _cloud_settings(directory) if directory else None
+    cloud = _cloud_settings(directory, partition) if directory else None
     return LostPool(
         node=node,
         partition=partition,
         other_partitions=tuple(partitions.values()),
         directory=directory,
-        pool_file=_pool_file(directory) if directory else {},
+        pool_file=_with_moved_ca_file(directory) if directory else {},
         tenant=tenant,
         name=cloud.name if cloud and cloud.name else name,
         cloud=cloud,
@@ -73,6 +78,19 @@ def find(stores: Sequence[Path], pool_id: str) -> LostPool | None:
 
 def read_file(path: Path, bytes_max: int = _FILE_BYTES_MAX) -> bytes:
     return read_regular_file(path, bytes_max)
+
+
+def never_had(directory: Path, name: str) -> bool:
+    """Return whether the inventory shows that a pool did not have a file. Its absence alone shows nothing."""
+    entries = pool_files.inventory_entries(directory)
+    return bool(entries) and name not in entries and not os.path.lexists(directory / name)
+
+
+def has_cloud(directory: Path, partition: PartitionSettings) -> bool:
+    """Return whether the pool was in a simulated cloud, which has network rules and Azure Policy."""
+    return (
+        partition.has_development_issuer and _pool_file(directory).get("format") != pool_files.MACHINE_FORMAT
+    )
 
 
 def _with_siblings(node: Path) -> Iterator[Path]:
@@ -116,11 +134,25 @@ def _pool_file(directory: Path) -> dict[str, Any]:
     return {}
 
 
-def _cloud_settings(directory: Path) -> CloudSettings | None:
+def _with_moved_ca_file(directory: Path) -> dict[str, Any]:
+    """Return pool.json. Unlike the nodes' files, it does not adjust its one path when the pool is moved."""
+    pool = _pool_file(directory)
+    for index in range(PARTITIONS):
+        with suppress(*_UNREADABLE):
+            stored = node_settings.read(node_settings.partition_file(directory, index))
+            name = Path(pool[POOL_FIELD]["ca_file"]).relative_to(Path(stored["data_directory"]).parents[2])
+            if os.path.lexists(directory / name):
+                return pool | {POOL_FIELD: pool[POOL_FIELD] | {"ca_file": str(directory / name)}}
+    return pool
+
+
+def _cloud_settings(directory: Path, partition: PartitionSettings) -> CloudSettings | None:
     for content in _stored_text(directory, cloud_settings.FILE):
         with suppress(ValueError):
             return settings.parse(CloudSettings, content, directory / cloud_settings.FILE)
-    return None if os.path.lexists(directory / cloud_settings.FILE) else CloudSettings()
+    if never_had(directory, cloud_settings.FILE) or not has_cloud(directory, partition):
+        return CloudSettings()
+    return None
 
 
 def _cloud_identity(node: Path, pool_id: str) -> tuple[str, str]:

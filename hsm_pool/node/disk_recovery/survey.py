@@ -7,9 +7,10 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from hsm_pool.common.files.regular_files import open_regular_file
+from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.disk_recovery import disks, lost_pool, sources
 from hsm_pool.node.disk_recovery.disks import Disk, NoData
 from hsm_pool.node.disk_recovery.keyspace import InUse, Unusable
@@ -17,6 +18,8 @@ from hsm_pool.partition.backup import disk_copy
 from hsm_pool.partition.backup.disk_copy import DiskCopy
 
 _HEAD_FILE_BYTES_MAX: Final = 4096
+_SAME_MOMENT_MS: Final = 5_000
+"""The members of one pool do not stop at the same instant."""
 _CHOOSE: Final = "choose one disk with --recover-from"
 
 
@@ -27,14 +30,65 @@ class Findings:
     lost: lost_pool.LostPool | None
     last_active_ms: int
     warnings: tuple[str, ...]
+    missing_sequence: int = 0
+    """See :class:`DiskCopy`."""
+    older_settings: Age | None = None
+    """The age of the files that ``lost`` is from, unless they are known to be as new as the chosen disk."""
+    sources: tuple[Path, ...] = ()
+    """The directories that the operator will erase."""
 
 
-def findings(chosen: Disk, found: Sequence[Disk]) -> Findings:
+class Age(NamedTuple):
+    """How far a disk, or the directory around it, has come. A field is 0 if nothing shows it."""
+
+    sequence: int
+    last_active_ms: int
+
+
+def findings(
+    chosen: Disk, found: Sequence[Disk], missing_sequence: int = 0, paths: Sequence[Path] = ()
+) -> Findings:
+    ages = {disk.path: _age(disk, chosen.pool_id) for disk in found}
     # Settings change without a transaction, so among equal disks, the one that ran last has the newest.
-    newest_first = sorted(found, key=lambda disk: (disk.sequence, disk.last_active_ms), reverse=True)
-    lost = lost_pool.find([disk.path for disk in newest_first], chosen.pool_id)
+    newest_first = sorted(ages, key=ages.__getitem__, reverse=True)
+    last_active_ms = max(disk.last_active_ms for disk in found if disk.sequence == chosen.sequence)
+    newest = Age(chosen.sequence, last_active_ms)
+    homes: dict[Path, list[Age]] = {}
+    for store in newest_first:
+        homes.setdefault(_home(sources.node_of(store)), []).append(ages[store])
+    outdated = {home: age for home, each in homes.items() if (age := _age_if_older(each, newest))}
+    lost = lost_pool.find(newest_first, chosen.pool_id, outdated)
+    erased = [path for path in paths if path.is_dir()]
+    older_settings = None
+    if lost:
+        erased += filter(None, (lost.directory, lost.node))
+        older_settings = outdated.get(lost.directory or _home(lost.node))
     # A damaged disk that was not chosen may have been the newest.
-    return Findings(lost, chosen.last_active_ms, tuple(text for disk in found for text in disk.warnings))
+    warnings = tuple(text for disk in found for text in disk.warnings)
+    return Findings(lost, last_active_ms, warnings, missing_sequence, older_settings, tuple(erased))
+
+
+def _home(node: Path) -> Path:
+    return node.parents[1] if node.parent.name == "nodes" else node
+
+
+def _age(disk: Disk, pool_id: str) -> Age:
+    if disk.problem is None:
+        return Age(disk.sequence, disk.last_active_ms)
+    return Age(max((sequence for sequence, _ in _saved_heads(disk.path, pool_id)), default=0), 0)
+
+
+def _age_if_older(newest_first: Sequence[Age], newest: Age) -> Age | None:
+    """Return the age of a directory with these disks, or None if it is as new as the chosen disk."""
+    age = newest_first[0]
+    if age.sequence < newest.sequence:
+        return age
+    # etcd commits on two disks. So if one of three is far ahead, it was moved into an older directory.
+    if len(newest_first) == PARTITIONS and all(each.last_active_ms for each in newest_first):
+        age = newest_first[1]
+    if 0 < age.last_active_ms < newest.last_active_ms - _SAME_MOMENT_MS:
+        return age
+    return None
 
 
 def read_newest(

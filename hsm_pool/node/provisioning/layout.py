@@ -9,10 +9,10 @@ import secrets
 import shutil
 import uuid
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from datetime import timedelta
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any, Literal, TypeVar
 
 from joserfc.jwk import ECKey
 
@@ -124,6 +124,9 @@ class ExternalIssuer:
         return TokenSettings(endpoint, self.issuer, self.audience, self.keys, self.keys_ca_file)
 
 
+_Issuer = TypeVar("_Issuer", ExternalIssuer, AttestationAuthority)
+
+
 @dataclass(frozen=True, slots=True)
 class NewPool:
     attended: bool
@@ -165,6 +168,10 @@ class NewPool:
     """What the officers review before that recovery."""
     cloud_files: Mapping[str, bytes | Path] = field(default_factory=dict, repr=False)
     """Files of the simulated cloud on one machine, by relative path: the content, or a file to copy."""
+    copied_files: Mapping[str, Path] = field(default_factory=dict, repr=False)
+    """Public files that every machine gets a copy of, by relative path."""
+    copied_paths: Mapping[str, str] = field(default_factory=dict, repr=False)
+    """For a path in these settings, the relative path of the copy that the pool uses instead."""
     admission_policy: bytes = b""
     quota_bytes: int = limits.STORE_QUOTA_BYTES
     """The quota of the pool's own etcd members."""
@@ -248,6 +255,8 @@ class _Builder:
             self._directory(self._building / prefix / Path(ADMISSION_POLICY).parent)
             if self._new.admission_policy:
                 self._write(prefix + ADMISSION_POLICY, self._new.admission_policy)
+        for prefix in dict.fromkeys(map(self._machine_prefix, range(PARTITIONS))):
+            self._copy_public_files(prefix)
         for name, content in self._new.cloud_files.items():
             self._write(name, content)
         self._write(f"{operators}pki/client-ca.key", planes.client.key_pem)
@@ -271,7 +280,8 @@ class _Builder:
             "purge_protection": self._new.purge_protection,
             "first_user_id": self._new.first_user_id,
         }
-        if isinstance(self._new.tokens, ExternalIssuer) and (source := self._new.tokens.key_source()):
+        tokens = self._new.tokens
+        if isinstance(tokens, ExternalIssuer) and (source := self._with_copies(tokens, 0).key_source()):
             pool[POOL_FIELD] = asdict(source)
         if self._new.disk_copy:
             pool[DISK_COPY_DIGEST] = hashlib.sha256(self._new.disk_copy).hexdigest()
@@ -280,6 +290,22 @@ class _Builder:
         else:
             self._write_json("pool.json", pool)
         return self._pool_id
+
+    def _copy_public_files(self, prefix: str) -> None:
+        for name, source in self._new.copied_files.items():
+            self._write(prefix + name, source)
+            (self._building / prefix / name).chmod(0o644)
+            for parent in Path(name).parents[:-2]:  # the supervisor sets the modes of the first two
+                (self._building / prefix / parent).chmod(0o755)
+
+    def _path_on_machine(self, path: str, index: int) -> str:
+        if path not in self._new.copied_paths:
+            return path
+        return str(self._final / self._machine_prefix(index) / self._new.copied_paths[path])
+
+    def _with_copies(self, issuer: _Issuer, index: int) -> _Issuer:
+        keys = self._path_on_machine(issuer.keys, index)
+        return replace(issuer, keys=keys, keys_ca_file=self._path_on_machine(issuer.keys_ca_file, index))
 
     def _copy_firmware(self, primary: Path) -> None:
         """Start an extension with the primary's firmware images, trusted metadata and security version."""
@@ -467,7 +493,7 @@ class _Builder:
             tokens=self._tokens(index),
             rest=self._rest(index),
             attestation_authorities=self._attestation_authorities(index),
-            firmware=self._firmware(base),
+            firmware=self._firmware(base, index),
             audit_directory=str(final / "audit"),
             audit_failure=self._new.audit_failure,
             audit_retention_mebibytes=self._new.audit_retention_mebibytes,
@@ -495,12 +521,12 @@ class _Builder:
         )
         self._write(f"{base}/{AGENT_FILE}", settings_module.dump(node).encode())
 
-    def _firmware(self, base: str) -> FirmwareSettings | None:
+    def _firmware(self, base: str, index: int) -> FirmwareSettings | None:
         repository = self._new.firmware_repository
         if repository is None:
             return None
         return FirmwareSettings(
-            repository=str(repository.resolve()),
+            repository=str(Path(self._path_on_machine(str(repository), index)).resolve()),
             root_file=self._write(f"{base}/{pool_firmware.ROOT_FILE}", pool_firmware.first_root(repository)),
             directory=str(self._final / base / "firmware"),
         )
@@ -551,7 +577,8 @@ class _Builder:
                 keys = self._keys_of_issuer(index, "tokens", self._signing_key, url + KEYS_PATH)
                 return TokenSettings(endpoint, url, AUDIENCE, *keys)
             case ExternalIssuer() as own:
-                return own.settings(endpoint, self._final / self._machine_prefix(index))
+                directory = self._final / self._machine_prefix(index)
+                return self._with_copies(own, index).settings(endpoint, directory)
             case _:
                 return None
 
@@ -597,13 +624,14 @@ class _Builder:
         return (object_id(self._pool_id, development_client.NAME),) if has_one else ()
 
     def _attestation_authorities(self, index: int) -> tuple[AttestationAuthority, ...]:
+        added = tuple(self._with_copies(each, index) for each in self._new.attestation_authorities)
         if self._new.tokens != "development":
-            return self._new.attestation_authorities
+            return added
         url = f"https://{self._issuer}"
         keys_url = url + development_authority.KEYS_PATH
         keys = self._keys_of_issuer(index, "attestations", self._attestation_key, keys_url)
         own = AttestationAuthority(url + development_authority.ISSUER_PATH, *keys)
-        return (*self._new.attestation_authorities, own)
+        return (*added, own)
 
     def _token_issuer(self, index: int) -> None:
         client, base = self._planes.client, f"{self._machine_prefix(index)}token-issuer"

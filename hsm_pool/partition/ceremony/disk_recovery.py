@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from hsm_pool import limits
+from hsm_pool.common import durations
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.common.settings import DISK_COPY_FILE, PartitionSettings
 from hsm_pool.errors import CeremonyState, InvalidField, LimitExceeded
@@ -20,6 +21,7 @@ from hsm_pool.partition.ceremony import epochs
 from hsm_pool.partition.core.cluster import disk_recovery
 from hsm_pool.partition.core.model import POOL, REFILL, ROLES, ObjectVersion, Restorable, name_of
 from hsm_pool.partition.core.state import Changes, State
+from hsm_pool.partition.firmware.running import running
 from hsm_pool.partition.runtime import activation
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.store import chain, loading
@@ -99,9 +101,12 @@ class DiskRecovery:
             return stored
         own = container.parse(stored[0])
         if file and (given := container.parse(file)).recovery_public_key != own.recovery_public_key:
+            cause = f"is of generation {given.generation} of {given.pool_id}"
+            if (given.pool_id, given.generation) == (own.pool_id, own.generation):
+                cause = "has other keys: it is from a ceremony that was cancelled or interrupted"
             raise InvalidField(
                 f"the disk needs generation {own.generation} of security domain {own.pool_id}, but the file "
-                f"is another one (generation {given.generation} of {given.pool_id})",
+                + cause,
                 field="security_domain_file",
             )
         if not self._is_own(file, azure_file):
@@ -187,5 +192,11 @@ def _warnings(source: State, unreadable: int) -> Iterator[str]:
         yield "the disk is from an extended region, which has no vaults and no Azure role assignments"
     if source.region:
         yield "the new pool has one region, without the changes that the other region had not delivered"
-    if floor := source.pool().security_version_floor:
+    pool = source.pool()
+    if (floor := pool.security_version_floor) > running().security_version:
         yield f"the lost pool required security version {floor}; this one runs the installed code: patch it"
+    if pool.clock_offset_ms:
+        offset = durations.format_ms(pool.clock_offset_ms)
+        yield f"the lost pool's test clock was {offset} ahead, and is reset"
+    if pool.key_management_through_arm:
+        yield "key management through Resource Manager was on, and is now off"

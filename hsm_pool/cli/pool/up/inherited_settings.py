@@ -4,25 +4,39 @@ from __future__ import annotations
 
 import os
 from collections.abc import Collection, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import replace
-from typing import Any
+from pathlib import Path
+from typing import Any, Final
 
+from hsm_pool.cli.common import disk_review_text
 from hsm_pool.cli.pool.up import pool_settings
 from hsm_pool.cli.pool.up.up_options import PaymentOptions
 from hsm_pool.common import settings
+from hsm_pool.common.azure.azure_policy.pool_policy import PoolPolicy
+from hsm_pool.common.azure.firewall import Firewall
 from hsm_pool.common.process.process_environment import DISABLE_HARDENING
 from hsm_pool.data_directory import cloud_settings
 from hsm_pool.data_directory.cloud_settings import CloudSettings
-from hsm_pool.data_directory.pool_files import MACHINE_FORMAT
+from hsm_pool.data_directory.pool_files import MACHINE_FORMAT, DirectoryRefused
 from hsm_pool.identity.issuer_key_cache import POOL_FIELD
+from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.cloud import inherited_cloud
 from hsm_pool.node.cloud.inherited_cloud import InheritedCloud
-from hsm_pool.node.disk_recovery import inheritance, inherited_admission
-from hsm_pool.node.disk_recovery.lost_pool import LostPool
+from hsm_pool.node.disk_recovery import inheritance, inherited_admission, inherited_files
+from hsm_pool.node.disk_recovery.inherited_admission import LostPolicy
+from hsm_pool.node.disk_recovery.lost_pool import LostPool, has_cloud, never_had
 from hsm_pool.node.disk_recovery.survey import Findings
+from hsm_pool.node.files import table
+from hsm_pool.node.provisioning import ports
 from hsm_pool.node.provisioning.layout import ExternalIssuer, NewPool
+from hsm_pool.node.provisioning.machines import Ports
 from hsm_pool.partition.backup import disk_review
 from hsm_pool.partition.backup.disk_review import NONE, listed
+
+_CLIENT_SECRET: Final = "secret of the development client"  # noqa: S105 - the name of a setting
+_PORT_BLOCK: Final = PARTITIONS * len(Ports._fields) + 2
+"""The ports of the nodes, of the cloud process and of the pool's URL."""
 
 
 def new_pool(
@@ -34,20 +48,56 @@ def new_pool(
     has_gateway = cloud_options is not None and new.tokens == "development"
     gateway = CloudSettings()
     cloud = InheritedCloud()
-    warnings = list(findings.warnings)
+    warnings = [*_disk_exceptions(findings), *_nested_pools(findings)]
+    policy = inherited_admission.read(lost.directory) if lost and lost.directory else LostPolicy(None)
     if lost:
         if has_gateway:
             gateway, cloud = _cloud(lost, new, cloud_options or {})
-        new = replace(new, admission_policy=_admission_policy(lost, new), cloud_files=cloud.files)
-        warnings += [*_omissions(lost, new), *_disagreements(lost), *cloud.warnings]
+        new = replace(new, admission_policy=_admission_policy(policy, new), cloud_files=cloud.files)
+        warnings += [*_omissions(lost, new, policy), *cloud.warnings, *_disagreements(lost)]
+    copies = inherited_files.find(new, findings.sources, is_on_one_machine=cloud_options is not None)
+    new = replace(new, copied_files=copies.files, copied_paths=copies.paths)
+    warnings += copies.warnings
     if measures := os.environ.get(DISABLE_HARDENING):
         warnings.append(f"the new pool was started with disabled hardening: {measures}")
-    lost_settings = _lost_settings(lost) if lost else {}
+    lost_settings = _lost_settings(lost, policy, copies.paths) if lost else {}
     new_settings = _new_settings(new, pool_settings.wanted_cloud(gateway, cloud_options or {}), cloud)
     if not has_gateway:
         new_settings["gateway"] = NONE
+    if table.CLIENT_SECRET in cloud.files:
+        lost_settings[_CLIENT_SECRET] = "the lost pool's, so the lost directory can sign in as that client"
+        new_settings[_CLIENT_SECRET] = lost_settings[_CLIENT_SECRET]
     review = disk_review.serialize(findings.last_active_ms, lost_settings, new_settings, warnings)
     return replace(new, disk_review=review)
+
+
+def _disk_exceptions(findings: Findings) -> Iterator[str]:
+    if findings.missing_sequence:
+        yield (
+            f"changes are missing: a partition had applied transaction {findings.missing_sequence}, which "
+            "this disk lacks; repeat any later revocation"
+        )
+    if findings.lost and (age := findings.older_settings):
+        origin = "of an unknown date"
+        if time := disk_review_text.last_active(age.last_active_ms):
+            origin = f"that was in use until {time} (transaction {age.sequence}), before the disk"
+        elif age.sequence:
+            origin = f"that ends with transaction {age.sequence}, before the disk"
+        yield (
+            f"the settings in {findings.lost.directory or findings.lost.node} are from a copy {origin}; "
+            "repeat any later change of the options, network rules, admission policy, Azure Policy "
+            "assignments, locks or identities"
+        )
+    yield from findings.warnings
+
+
+def _nested_pools(findings: Findings) -> Iterator[str]:
+    nested = {pool.resolve() for source in findings.sources for pool in table.nested_pools(source)}
+    for pool in sorted(nested):
+        yield (
+            f"{pool} is a separate pool, which this recovery does not include; if you need its keys, "
+            "recover it before you erase the lost directory"
+        )
 
 
 def _cloud(lost: LostPool, new: NewPool, options: Mapping[str, Any]) -> tuple[CloudSettings, InheritedCloud]:
@@ -61,27 +111,44 @@ def _cloud(lost: LostPool, new: NewPool, options: Mapping[str, Any]) -> tuple[Cl
     return gateway, cloud
 
 
-def _admission_policy(lost: LostPool, new: NewPool) -> bytes:
-    policy = inherited_admission.read(lost.directory) if lost.directory else b""
-    if policy and inherited_admission.admits_new_partitions(policy, new.pool_id or ""):
-        return policy
+def _admission_policy(policy: LostPolicy, new: NewPool) -> bytes:
+    if policy.document and inherited_admission.admits_new_partitions(policy.document, new.pool_id or ""):
+        return policy.document
     return b""
 
 
-def _omissions(lost: LostPool, new: NewPool) -> Iterator[str]:
+def _omissions(lost: LostPool, new: NewPool, policy: LostPolicy) -> Iterator[str]:
     if lost.partition.tokens and new.tokens is None:
         yield "the new pool accepts no tokens; if the issuer's keys were not found, give --token-issuer"
+    if lost.partition.testing:
+        yield "the test clock and the role delay are reset, so keys that had expired by that clock work"
     if lost.directory is None:
         return
-    if inherited_admission.read(lost.directory) != new.admission_policy:
-        yield "the lost pool's admission policy is invalid, or rejects the installed code"
+    if policy.warning:
+        yield policy.warning
+    if policy.document and not new.admission_policy:
+        yield "the lost pool's admission policy rejects the installed code"
+    if (port := _chosen_port(lost.directory, lost)) and port != new.rest_port:
+        yield f"the pool's URL changes, because the lost pool's --port {port} is not inherited"
     has_same_cloud = cloud_settings.FILE in new.cloud_files and new.pool_id == lost.tenant
-    if inherited_cloud.has_identities(lost.directory) and not has_same_cloud:
+    had_identities = has_cloud(lost.directory, lost.partition) and not never_had(
+        lost.directory, table.DOCUMENTS
+    )
+    if had_identities and not has_same_cloud:
         yield "the identities, resources and policies of the simulated cloud are not inherited"
     if lost.auto_heal is None and not new.auto_heal:
         yield "automatic healing is off, because the source does not show the choice of --auto-heal"
     if lost.pool_file.get("format") == MACHINE_FORMAT:
         yield "the lost machines' addresses are not inherited, nor any DNS name that they shared"
+
+
+def _chosen_port(directory: Path, lost: LostPool) -> int:
+    """Return the port of ``--port``, or 0. A pool that chooses its ports takes one block of them."""
+    with suppress(OSError, ValueError, DirectoryRefused):
+        port = ports.stored_rest_port(directory)
+        if abs(port - int(lost.partition.client_endpoint.rpartition(":")[2])) > _PORT_BLOCK:
+            return port
+    return 0
 
 
 def payment_options(lost: LostPool | None, options: PaymentOptions) -> PaymentOptions:
@@ -109,35 +176,42 @@ def _disagreements(lost: LostPool) -> list[str]:
     ]
 
 
-def _lost_settings(lost: LostPool) -> dict[str, str]:
-    """A setting is omitted if the source does not show it."""
-    known = disk_review.access_settings(lost.partition) | {"tenant": lost.tenant}
+def _lost_settings(lost: LostPool, policy: LostPolicy, copies: Mapping[str, str]) -> dict[str, str]:
+    """A setting is omitted unless a file shows it. ``copies`` has the new pool's paths for the same files."""
+    known = disk_review.access_settings(lost.partition, copies=copies) | {"tenant": lost.tenant}
     if lost.directory is None:
         return known
     if lost.cloud:
         known |= _gateway_settings(replace(lost.cloud, name=lost.name))
-    if lost.pool_file.get("format") == MACHINE_FORMAT or not lost.partition.has_development_issuer:
+    firewall: Firewall | None = Firewall()
+    assignments: PoolPolicy | None = PoolPolicy()
+    if has_cloud(lost.directory, lost.partition):
+        firewall = inherited_cloud.lost_firewall(lost.directory)
+        assignments = inherited_cloud.lost_policy(lost.directory, lost.name or cloud_settings.DEFAULT_NAME)
+    else:
         known["gateway"] = NONE
-    if policy := inherited_cloud.lost_policy(lost.directory):
-        known["Azure Policy assignments"] = inherited_cloud.describe_policy(policy)
+    if firewall:
+        known["network rules"] = disk_review.describe_firewall(firewall)
+    if assignments:
+        known["Azure Policy assignments"] = inherited_cloud.describe_policy(assignments)
+    if policy.document is not None:
+        known["admission policy"] = disk_review.describe_admission_policy(policy.document)
     source = lost.pool_file.get(POOL_FIELD)
-    return known | {
-        "network rules": inherited_cloud.describe_firewall(inherited_cloud.lost_firewall(lost.directory)),
-        "admission policy": inherited_admission.describe(inherited_admission.read(lost.directory)),
-        "remote token keys": _key_source(source.get("url"), source.get("ca_file"))
-        if isinstance(source, dict)
-        else NONE,
-    }
+    known["remote token keys"] = NONE
+    if isinstance(source, dict):
+        known["remote token keys"] = _key_source(source.get("url"), source.get("ca_file"), copies)
+    return known
 
 
 def _new_settings(new: NewPool, gateway: CloudSettings, cloud: InheritedCloud) -> dict[str, str]:
     source = new.tokens.key_source() if isinstance(new.tokens, ExternalIssuer) else None
+    assignments = inherited_cloud.first_pools_part(cloud.policy, gateway.hsm_name)
     return _gateway_settings(gateway) | {
         "tenant": new.pool_id or "a new one",
-        "Azure Policy assignments": inherited_cloud.describe_policy(cloud.policy, gateway.hsm_name),
-        "network rules": inherited_cloud.describe_firewall(cloud.firewall),
-        "admission policy": inherited_admission.describe(new.admission_policy),
-        "remote token keys": _key_source(source.url, source.ca_file) if source else NONE,
+        "Azure Policy assignments": inherited_cloud.describe_policy(assignments),
+        "network rules": disk_review.describe_firewall(cloud.firewall),
+        "admission policy": disk_review.describe_admission_policy(new.admission_policy),
+        "remote token keys": _key_source(source.url, source.ca_file, new.copied_paths) if source else NONE,
     }
 
 
@@ -150,5 +224,6 @@ def _gateway_settings(gateway: CloudSettings) -> dict[str, str]:
     }
 
 
-def _key_source(url: object, ca_file: object) -> str:
-    return f"from {url or 'OpenID discovery'}, verified with {ca_file or 'the CAs of the system'}"
+def _key_source(url: object, ca_file: object, copies: Mapping[str, str]) -> str:
+    authorities = disk_review.describe_location(str(ca_file), copies) if ca_file else "the CAs of the system"
+    return f"from {url or 'OpenID discovery'}, verified with {authorities}"

@@ -177,8 +177,6 @@ def _read(source: Source) -> Chosen:
         echo(f"    {words_of_digest(digest)}", err=True)
         for note in disk.notes:
             echo(f"    {note}", err=True)
-        for warning in disk.warnings:
-            warn(warning)
 
     echo("reading the last change of each disk", err=True)
     pool_id = (source.recover_pool_id or "").replace("-", "").lower()
@@ -187,12 +185,7 @@ def _read(source: Source) -> Chosen:
     except keyspace.Unusable as error:
         fail(str(error), _HELP, reason=REASON)
     echo(f"using {disk.path}; any later change of pool {disk.pool_id} is lost, even a revocation", err=True)
-    if copy.missing_sequence:
-        warn(f"a partition had applied transaction {copy.missing_sequence}, which this disk lacks")
-    for path in source.recover_from:
-        for nested in sorted([*path.glob("hsms/*/nodes"), *path.glob("regions/*/nodes")]):
-            warn(f"{nested.parent} is a separate pool, which this recovery does not include")
-    findings = survey.findings(disk, found)
+    findings = survey.findings(disk, found, copy.missing_sequence, source.recover_from)
     if findings.lost:
         echo(f"inheriting the settings in {findings.lost.directory or findings.lost.node}", err=True)
     document = {
@@ -200,7 +193,7 @@ def _read(source: Source) -> Chosen:
         "pool_id": disk.pool_id,
         "sequence": disk.sequence,
         "missing_sequence": copy.missing_sequence,
-        "last_active_ms": disk.last_active_ms,
+        "last_active_ms": findings.last_active_ms,
         "settings_path": findings.lost and str(findings.lost.directory or findings.lost.node),
         "disks": disks,
     }
