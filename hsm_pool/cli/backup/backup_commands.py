@@ -189,7 +189,7 @@ def _check_without_pool(location: str, domain_file: Path, common: CommonOptions)
             "security_domain_superseded": None,
             **_manifest_summary(manifest),
         },
-        text=f"the backup is complete, and names the pool and generation of {domain_file}\n"
+        text=f"the backup is complete, and names the pool and generation of {domain_file}; "
         + _taken(manifest),
         next_steps="to verify the rest, upload that file to a new pool, and check again\nmhsm help recovery",
     )
@@ -218,15 +218,13 @@ def _check_in_pool(location: str, domain_file: Path | None, common: CommonOption
             **_manifest_summary(manifest),
         },
         text=f"{format_count(counts.keys, 'object')} can be restored; "
-        f"a full restore destroys the {counts.keys_replaced} here\n{_taken(manifest)}",
+        f"a full restore destroys the {counts.keys_replaced} here; {_taken(manifest)}",
         next_steps=f"mhsm backup {command} --from {quote(location)}",
     )
 
 
 def _taken(manifest: bytes) -> str:
-    return (
-        f"the backup was taken at {backups.created(manifest)}; it lacks any later change, even a revocation"
-    )
+    return f"the backup was taken at {backups.created(manifest)}"
 
 
 def _warn_of_exceptions(checked: backup_pb2.CheckRestoreResponse) -> list[str]:
@@ -262,7 +260,7 @@ def restore(location: str, yes: bool, common: CommonOptions) -> None:
     with common.connect() as pool:
         manifest = backups.manifest_of(source)
         counts = backups.check(pool, source, manifest)
-        echo(_taken(manifest), err=True)
+        echo(f"{_taken(manifest)}; it lacks any later change, even a revocation", err=True)
         exceptions = _warn_of_exceptions(counts)
         _warn_if_unreadable(source)
         source_pool_id = _manifest_summary(manifest)["source_pool_id"]
