@@ -149,7 +149,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/ceremony/child.py",
         "        result.complete = True\n",
         "        result.complete = True\n"
-        "        if not self._open.give_keys:\n"
+        "        if self._purpose not in (RECOVERY, DISK_RECOVERY):\n"
         "            result.pool_keys_secret = recovery.opened().root.reveal()\n",
         ("tests/integration/partition/test_secrecy.py::test_no_security_domain_secret_stays_in_a_partition",),
         (
@@ -331,8 +331,8 @@ MUTANTS: tuple[Mutant, ...] = (
         "the pool is activated before all officers have proved their shares",
         "G4",
         "hsm_pool/partition/ceremony/child.py",
-        "                everyone=True,\n",
-        "                everyone=False,\n",
+        "command.attempt_id, everyone=True,",
+        "command.attempt_id, everyone=False,",
         (f"{_CEREMONIES}::test_a_retried_download_returns_the_same_file_and_a_new_one_is_rejected",),
     ),
     Mutant(
@@ -921,7 +921,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "new officers are not validated until the old quorum is complete",
         "G8",
         "hsm_pool/partition/ceremony/child.py",
-        "            checked = officers.check_officers(self._new_officers, begin.open.new_required)\n",
+        "            checked = officers.check_officers(self._new_officers, command.new_required)\n",
         "            checked = [officers.parse_officer(der) for der in self._new_officers]\n",
         (f"{_CEREMONY_REFUSALS}::test_a_change_of_officers_rejects_invalid_officers_and_quorums",),
     ),

@@ -402,6 +402,7 @@ class Ceremonies:
         attempt_id = os.urandom(ATTEMPT_ID_BYTES)
         is_recovery = purpose is Purpose.RECOVERY
         command = ceremony_pb2.OpenCommand(
+            purpose=purpose.name.lower(),
             security_domain_file=file,
             azure_security_domain_file=azure_file,
             attempt_id=attempt_id,

@@ -68,7 +68,8 @@ class _Ceremony:
     """The state of one security domain ceremony in the child process."""
 
     def __init__(self, begin: ceremony_pb2.CeremonyRequest) -> None:
-        self._open = begin.open
+        self._open: ceremony_pb2.OpenCommand | None = None
+        """The command, unless this ceremony creates a security domain."""
         self._new_domain: domain.NewDomain | None = None
         """The security domain that this ceremony has created, if it creates one."""
         self._recovery: Recovery | None = None
@@ -77,70 +78,56 @@ class _Ceremony:
         """Collects the shares of the file in Azure's format, if the ceremony has one."""
         self._exchange: transfer_key.ExchangeKey | None = None
         """The key to which a restore blob is encrypted. None if the ceremony accepts no blob."""
+        self._new_officers: list[bytes] = []
+        """In a change of officers, their certificates, until the current officers have reached the quorum."""
+        self.new_thumbprints: list[str] = []
+        self.file = b""
         self.azure_file = b""
         self.without_proofs = False
         if begin.WhichOneof("command") == "create":
-            command = begin.create
-            certificates = list(command.officer_certificates_der)
-            self._new_domain = domain.create(
-                command.pool_id, command.generation, certificates, command.required
-            )
-            self.without_proofs = command.without_proofs
-            self.file = self._new_domain.file
-            self.azure_file = azure_domain.make(
-                self._new_domain.core, self.file, certificates, command.required
-            )
-            self._recovery = Recovery(
-                self.file,
-                command.attempt_id,
-                everyone=True,
-                purpose=ACTIVATION if command.generation == 1 else NEW_GENERATION,
-            )
-        # Validate the new officers now, before the old officers submit their shares.
-        self._new_officers = list(begin.open.new_officer_certificates_der)
-        self.new_thumbprints: list[str] = []
-        if self._new_officers:
-            checked = officers.check_officers(self._new_officers, begin.open.new_required)
-            self.new_thumbprints = [officer.thumbprint for officer in checked]
-        if begin.WhichOneof("command") == "open":
-            self.file = begin.open.security_domain_file
-            self.azure_file = begin.open.azure_security_domain_file
-            purpose, detail = self._signed_purpose()
-            earlier = begin.open.earlier_disk_digest
-            attempt_id = begin.open.attempt_id
-            exchange_key = X25519PrivateKey.generate()
-            if self.file:
-                self._recovery = Recovery(
-                    self.file,
-                    attempt_id,
-                    exchange_key,
-                    purpose=purpose,
-                    detail=detail,
-                    earlier_detail=earlier,
-                )
-            if self.azure_file:
-                self._azure_recovery = AzureRecovery(
-                    self.azure_file,
-                    attempt_id,
-                    exchange_key,
-                    purpose=purpose,
-                    detail=detail,
-                    earlier_detail=earlier,
-                )
-        if begin.open.transfer_key_name:
-            now = datetime.now(UTC)
-            expires = now + timedelta(seconds=begin.open.lifetime_seconds)
-            self._exchange = transfer_key.make_exchange_key(
-                begin.open.transfer_key_name, now - _CLOCK_ERROR, expires + _TRANSFER_KEY_MARGIN
-            )
+            self._purpose = ACTIVATION if begin.create.generation == 1 else NEW_GENERATION
+            self._begin_creation(begin.create)
+        else:
+            self._purpose = begin.open.purpose or _purpose_of_older_partition(begin.open)
+            self._begin_opening(begin.open)
 
-    def _signed_purpose(self) -> tuple[str, bytes]:
-        """Return the (purpose, detail) pair that each officer must sign when submitting a share."""
-        if self._open.disk_digest:
-            return DISK_RECOVERY, self._open.disk_digest
-        if self.new_thumbprints:
-            return SHARE_ROTATION, officers_digest(self.new_thumbprints, self._open.new_required)
-        return (RECOVERY if self._open.give_keys else VERIFICATION), b""
+    def _begin_creation(self, command: ceremony_pb2.CreateCommand) -> None:
+        certificates = list(command.officer_certificates_der)
+        self._new_domain = domain.create(command.pool_id, command.generation, certificates, command.required)
+        self.without_proofs = command.without_proofs
+        self.file = self._new_domain.file
+        self.azure_file = azure_domain.make(self._new_domain.core, self.file, certificates, command.required)
+        self._recovery = Recovery(self.file, command.attempt_id, everyone=True, purpose=self._purpose)
+
+    def _begin_opening(self, command: ceremony_pb2.OpenCommand) -> None:
+        self._open = command
+        self.file = command.security_domain_file
+        self.azure_file = command.azure_security_domain_file
+        detail = b""  # what the officers sign besides the purpose
+        if self._purpose == DISK_RECOVERY:
+            detail = command.disk_digest
+        elif self._purpose == SHARE_ROTATION:
+            # Validate the new officers now, before the old officers submit their shares.
+            self._new_officers = list(command.new_officer_certificates_der)
+            checked = officers.check_officers(self._new_officers, command.new_required)
+            self.new_thumbprints = [officer.thumbprint for officer in checked]
+            detail = officers_digest(self.new_thumbprints, command.new_required)
+        binding = (command.attempt_id, X25519PrivateKey.generate())
+        earlier = command.earlier_disk_digest
+        if self.file:
+            self._recovery = Recovery(
+                self.file, *binding, purpose=self._purpose, detail=detail, earlier_detail=earlier
+            )
+        if self.azure_file:
+            self._azure_recovery = AzureRecovery(
+                self.azure_file, *binding, purpose=self._purpose, detail=detail, earlier_detail=earlier
+            )
+        if command.transfer_key_name:
+            now = datetime.now(UTC)
+            expires = now + timedelta(seconds=command.lifetime_seconds)
+            self._exchange = transfer_key.make_exchange_key(
+                command.transfer_key_name, now - _CLOCK_ERROR, expires + _TRANSFER_KEY_MARGIN
+            )
 
     def begun(self, measures: Iterable[Measure]) -> ceremony_pb2.CeremonyResponse:
         result = ceremony_pb2.BeginResult(
@@ -222,6 +209,7 @@ class _Ceremony:
                 ceremony was started with a security domain file other than ``file``. That other file cannot
                 be authenticated, and the officers might be unable to decrypt it later.
         """
+        assert self._open is not None
         recovery = self._recovery
         if recovery is None:
             recovery = Recovery(file, self._open.attempt_id)
@@ -236,6 +224,7 @@ class _Ceremony:
 
         ``officer`` is the current officer whose share completed the quorum.
         """
+        assert self._open is not None
         certificates = self._new_officers
         required = self._open.new_required
         self.file, self._recovery = opened.next_phase(
@@ -253,15 +242,27 @@ class _Ceremony:
 
     def _completed(self, recovery: Recovery, result: ceremony_pb2.SubmitResult) -> ceremony_pb2.SubmitResult:
         result.complete = True
+        if self._open is None:  # the partition needs the key of the domain that this ceremony has created
+            result.backup_private_key = recovery.backup_private_key().reveal()
+            return result
         pool_keys = b""
         if self._open.sealed_pool_keys:
             pool_keys = recovery.unseal_pool_keys(self._open.sealed_pool_keys, self._open.epoch)
             _require_own(pool_keys, recovery)
-        if self._open.give_keys:
+        if self._purpose in (RECOVERY, DISK_RECOVERY):
             result.pool_keys_secret = pool_keys
-        if self._new_domain is not None or (self._open.give_keys and not pool_keys):
-            result.backup_private_key = recovery.backup_private_key().reveal()
+            if not pool_keys:  # a new pool joins the domain
+                result.backup_private_key = recovery.backup_private_key().reveal()
         return result
+
+
+def _purpose_of_older_partition(command: ceremony_pb2.OpenCommand) -> str:
+    """A partition of release 1.8 or earlier sends no purpose, and keeps running when the code is upgraded."""
+    if command.disk_digest:
+        return DISK_RECOVERY
+    if command.new_officer_certificates_der:
+        return SHARE_ROTATION
+    return RECOVERY if command.give_keys else VERIFICATION
 
 
 def _require_own(pool_keys: bytes, recovery: Recovery) -> None:

@@ -18,7 +18,14 @@ from security_domain.azure import submission as azure_submission
 from security_domain.azure.restore_blob import make_restore_blob
 from security_domain.errors import InvalidFile, SubmissionRefused
 from security_domain.recovery import seal_pool_keys
-from security_domain.submission import RECOVERY, SHARE_ROTATION, make_submission, officers_digest
+from security_domain.submission import (
+    DISK_RECOVERY,
+    RECOVERY,
+    SHARE_ROTATION,
+    VERIFICATION,
+    make_submission,
+    officers_digest,
+)
 
 POOL_ID = "p" * 32
 ATTEMPT_ID = bytes(16)
@@ -126,3 +133,26 @@ def test_stored_pool_keys_must_contain_the_backup_key(own, change):
     assert unlock(genuine) == genuine
     with pytest.raises(InvalidFile, match="tampered"):
         unlock(changed[change])
+
+
+@pytest.mark.parametrize("is_from_release_1_8", [False, True])
+@pytest.mark.parametrize("purpose", [RECOVERY, DISK_RECOVERY, VERIFICATION, SHARE_ROTATION])
+def test_only_a_recovery_returns_a_key(own, purpose, is_from_release_1_8):
+    is_recovery = purpose in (RECOVERY, DISK_RECOVERY)
+    command = OpenCommand(security_domain_file=own.file, attempt_id=ATTEMPT_ID)
+    if is_from_release_1_8:
+        command.give_keys = is_recovery
+    else:
+        command.purpose = purpose
+    detail = b""
+    if purpose == DISK_RECOVERY:
+        detail = bytes(32)
+        command.disk_digest = detail
+    if purpose == SHARE_ROTATION:
+        command.new_officer_certificates_der.extend(own.certificates)
+        command.new_required = 3
+        detail = officers_digest([each.thumbprint for each in container.parse(own.file).officers], 3)
+    ceremony = child._Ceremony(CeremonyRequest(open=command))
+    _, result = (own.submit(ceremony, index, purpose=purpose, detail=detail) for index in range(2))
+    assert result.complete == (purpose != SHARE_ROTATION)
+    assert result.backup_private_key == (own.backup_key if is_recovery else b"")

@@ -129,6 +129,7 @@ class OpenCommand(_message.Message):
     LIFETIME_SECONDS_FIELD_NUMBER: _builtins.int
     DISK_DIGEST_FIELD_NUMBER: _builtins.int
     EARLIER_DISK_DIGEST_FIELD_NUMBER: _builtins.int
+    PURPOSE_FIELD_NUMBER: _builtins.int
     security_domain_file: _builtins.bytes
     """The security domain file; empty if a restore blob or the Azure-format document contains it."""
     attempt_id: _builtins.bytes
@@ -140,7 +141,7 @@ class OpenCommand(_message.Message):
     epoch: _builtins.int
     """Epoch that they are bound to."""
     give_keys: _builtins.bool
-    """Whether the final response contains the pool's keys, or the backup key if there are none."""
+    """True in a recovery. It tells a child of release 1.8 or earlier what later ones read from the purpose."""
     new_required: _builtins.int
     """For a share rotation: the new quorum."""
     transfer_key_name: _builtins.str
@@ -153,6 +154,10 @@ class OpenCommand(_message.Message):
     """For a disk recovery: the digest of what the officers approve."""
     earlier_disk_digest: _builtins.bytes
     """The digest without the settings, which the officers' tools of release 1.7 sign."""
+    purpose: _builtins.str
+    """What the officers sign: "recovery", "disk_recovery", "verification" or "share_rotation". It is empty if a
+    partition of release 1.8 or earlier starts the child after an upgrade of the installed code.
+    """
     @_builtins.property
     def new_officer_certificates_der(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """For a share rotation: the new officers' certificates, DER."""
@@ -173,10 +178,11 @@ class OpenCommand(_message.Message):
         lifetime_seconds: _builtins.int = ...,
         disk_digest: _builtins.bytes = ...,
         earlier_disk_digest: _builtins.bytes = ...,
+        purpose: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["all_new_officers", b"all_new_officers", "attempt_id", b"attempt_id", "azure_security_domain_file", b"azure_security_domain_file", "disk_digest", b"disk_digest", "earlier_disk_digest", b"earlier_disk_digest", "epoch", b"epoch", "give_keys", b"give_keys", "lifetime_seconds", b"lifetime_seconds", "new_officer_certificates_der", b"new_officer_certificates_der", "new_required", b"new_required", "sealed_pool_keys", b"sealed_pool_keys", "security_domain_file", b"security_domain_file", "transfer_key_name", b"transfer_key_name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["all_new_officers", b"all_new_officers", "attempt_id", b"attempt_id", "azure_security_domain_file", b"azure_security_domain_file", "disk_digest", b"disk_digest", "earlier_disk_digest", b"earlier_disk_digest", "epoch", b"epoch", "give_keys", b"give_keys", "lifetime_seconds", b"lifetime_seconds", "new_officer_certificates_der", b"new_officer_certificates_der", "new_required", b"new_required", "purpose", b"purpose", "sealed_pool_keys", b"sealed_pool_keys", "security_domain_file", b"security_domain_file", "transfer_key_name", b"transfer_key_name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
