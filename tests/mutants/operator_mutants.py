@@ -7,8 +7,40 @@ from tests.mutants.mutant import Mutant
 _SEARCH = ("tests/simulation/test_operators.py::test_many_histories_pass",)
 _JOURNAL = "hsm_pool/partition/core/regions/journal.py"
 _SHORT = r".*\s+shortened from \d+ to [12]?\d steps"
+_PROTECTIONS = "hsm_pool/partition/backup/protections.py"
+_INHERITED = "hsm_pool/cli/pool/up/inherited_settings.py"
+_LACKING = "if not _covers(own.protections"
+_REMOVED_EXCEPTIONS = (
+    *(
+        (f"a backup's {name}", _PROTECTIONS, _LACKING, f"if {name!r} not in name and {_LACKING[3:]}")
+        for name in (
+            "attended",
+            "purge protection",
+            "network rules",
+            "Azure Policy",
+            "admission",
+            "test clock",
+        )
+    ),
+    ("a backup's officers", _PROTECTIONS, "if is_newer and is_same_pool:", "if True:"),
+    ("a lagging disk", _INHERITED, "if findings.missing_sequence:", "if False:"),
+    ("older settings", _INHERITED, "if findings.lost and (age := findings.older_settings):", "if False:"),
+    ("a reset test clock", _INHERITED, "if lost.partition.testing:", "if False:"),
+    (
+        "a lost admission policy",
+        "hsm_pool/node/disk_recovery/inherited_admission.py",
+        "LostPolicy(None, f",
+        'LostPolicy(b"", "" and f',
+    ),
+    ("missing network rules", "hsm_pool/node/cloud/inherited_cloud.py", " and not had_none:", " and False:"),
+    ("unknown settings", "hsm_pool/partition/backup/disk_review.py", "if name not in lost]", "if False]"),
+)
 
 MUTANTS: tuple[Mutant, ...] = (
+    *(
+        Mutant(f"a recovery omits {cause}", "G2", *change, _SEARCH, fails_with="no exception says why")
+        for cause, *change in _REMOVED_EXCEPTIONS
+    ),
     Mutant(
         "a rejected ceremony replaces the backup key",
         "G1",

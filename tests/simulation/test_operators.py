@@ -38,6 +38,8 @@ def assert_succeeded(output: str, kinds: tuple[str, ...]) -> None:
     assert not set(kinds) - set(re.findall(r"\d+ ok: (.*)", output))
     assert "checked: rejected step changed nothing" in output
     assert "checked: backup restored in a new pool" in output
+    for source in ("backup", "subset", "older copy", "lagging disk"):
+        assert f"checked: an exception names the cause: {source}" in output
     for state in (
         "half-done restore",
         "half-done rotation",

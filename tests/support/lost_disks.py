@@ -33,6 +33,15 @@ def transactions(pool):
     return requests
 
 
+def put_all(pool_id, values):
+    """Return one request that stores a pool's whole content."""
+    request = wal_pb2.InternalRaftRequest()
+    for key, value in values.items():
+        put = rpc_pb2.PutRequest(key=f"/mhsm/{pool_id}/{key}".encode(), value=value)
+        request.txn.success.add(request_put=put)
+    return request
+
+
 def write_log(store, requests, indexes=None, *, terms=None, commit=0):
     """Create a member that has only a log. By default, it has one term and no commit index."""
     indexes = indexes or range(1, len(requests) + 1)

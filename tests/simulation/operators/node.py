@@ -18,7 +18,9 @@ from hsm_pool.partition.api.grpc.key_service import KeyService
 from hsm_pool.partition.api.grpc.plane_services import PeerService
 from hsm_pool.partition.api.grpc.region_service import RegionService
 from hsm_pool.partition.api.grpc.security_domain_service import SecurityDomainService
+from hsm_pool.partition.api.grpc.testing_service import TestingService
 from hsm_pool.partition.ceremony.ceremonies import Ceremonies
+from hsm_pool.partition.firmware import locations
 from hsm_pool.partition.firmware.slots import INSTALLED, Slots
 from hsm_pool.partition.runtime.command_counter import CommandCounter
 from hsm_pool.partition.runtime.partition import Partition
@@ -55,9 +57,6 @@ class Node:
         self.admission_number = 0
         for endpoint in (settings.client_endpoint, settings.peer_endpoint, settings.enclave_endpoint):
             network.LISTENERS[endpoint] = self
-        shutil.rmtree(settings.data_directory, ignore_errors=True)
-        shutil.rmtree(settings.firmware.directory, ignore_errors=True)
-        Path(settings.firmware.directory).mkdir()
 
     def __str__(self) -> str:
         return f"{self.pool.name}/{self.index}"
@@ -95,7 +94,7 @@ class Node:
     def start(self) -> None:
         if self.machine:
             return
-        image = Slots(Path(self.settings.firmware.directory)).starting()
+        image = Slots(Path(locations.settings_of(self.settings).directory)).starting()
         self.firmware_version = int(image.name) if image else INSTALLED
         self.machine = Machine(str(self))
         self.machine.node = self
@@ -158,6 +157,7 @@ def _adapters(partition: Partition, services: Services) -> tuple[object, ...]:
         PeerService(partition, services.compatibility),
         RegionService(services.regions),
         SecurityDomainService(settings.index, services.security_domain),
+        TestingService(services),
     )
 
 

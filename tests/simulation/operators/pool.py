@@ -25,25 +25,44 @@ from tests.simulation.scheduler import Scheduler
 
 
 class Layout:
-    """A pool's certificates and settings, which all histories share."""
+    """A new pool's certificates and settings."""
 
-    def __init__(self, directory: Path, pool_id: str, primary: Path | None = None) -> None:
+    def __init__(self, directory: Path, new: NewPool) -> None:
         self.directory = directory
-        provision(directory, NewPool(False, 90, "etcd", tokens=None, pool_id=pool_id, primary=primary))
+        provision(directory, new)
         self.partitions = [self._partition(directory / f"nodes/{index}") for index in range(3)]
         self.fabric = fabric_settings.load(directory / "fabric/fabric.json")
 
     @staticmethod
     def _partition(node: Path) -> settings.PartitionSettings:
         loaded = settings.load(settings.PartitionSettings, node / "partition.json")
+        return replace(loaded, store=replace(loaded.store, member_peer_urls=()))
+
+    def erase(self) -> None:
+        """Remove what an earlier pool has left."""
+
+
+class SharedLayout(Layout):
+    """A layout with a firmware repository, which all histories use."""
+
+    def __init__(self, directory: Path, pool_id: str, primary: Path | None = None) -> None:
+        super().__init__(directory, NewPool(False, 90, "etcd", tokens=None, pool_id=pool_id, primary=primary))
+
+    @staticmethod
+    def _partition(node: Path) -> settings.PartitionSettings:
         root = node / "root.json"
         root.touch()
         return replace(
-            loaded,
+            Layout._partition(node),
             testing=True,  # confirms an image sooner
-            store=replace(loaded.store, member_peer_urls=()),
             firmware=settings.FirmwareSettings(str(node), str(root), str(node / "firmware")),
         )
+
+    def erase(self) -> None:
+        for partition in self.partitions:
+            shutil.rmtree(partition.data_directory, ignore_errors=True)
+            shutil.rmtree(partition.firmware.directory, ignore_errors=True)
+            Path(partition.firmware.directory).mkdir()
 
 
 class Pool:
@@ -60,6 +79,7 @@ class Pool:
         self.certificates = {file.stem: file.read_bytes() for file in self.directory.glob("clients/*.crt")}
         self._region_file = self.directory / "policy" / region.FILE
         spare_files.remove(self._region_file)
+        layout.erase()
         self.nodes = [Node(self, replace(each, **options)) for each in layout.partitions]
         for node in self.nodes:
             node.start()

@@ -15,7 +15,16 @@ from tests.simulation.operators import effects
 from tests.simulation.operators.environment import DISKS
 from tests.simulation.operators.history import OPTIONS, History, Step
 from tests.simulation.operators.pool import Layout, Pool
-from tests.simulation.operators.steps import backups, ceremonies, disks, faults, keys, maintenance, regions
+from tests.simulation.operators.steps import (
+    backups,
+    ceremonies,
+    disks,
+    faults,
+    keys,
+    maintenance,
+    regions,
+    salvage,
+)
 from tests.simulation.operators.world import Skipped, World
 from tests.simulation.scheduler import Machine, Scheduler
 
@@ -69,6 +78,7 @@ class Run:
         keys.check(world)
         backups.check(world)
         disks.check(world, source, newest, denied)
+        salvage.check(world, source, newest)
 
     def _perform(self, step: Step, done: stand_ins.Event) -> None:
         world = self._world

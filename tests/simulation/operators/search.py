@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from tests.simulation.operators import environment
 from tests.simulation.operators.history import History, shrink
-from tests.simulation.operators.pool import Layout
+from tests.simulation.operators.pool import SharedLayout
 from tests.simulation.operators.run import Run
 
 
@@ -26,10 +26,10 @@ class Result(NamedTuple):
 class Search:
     def __init__(self, directory: Path) -> None:
         self._layouts = {
-            "primary": Layout(directory / "primary", "1" * 32),
-            "extension": Layout(directory / "extension", "1" * 32, directory / "primary"),
-            "recovered": Layout(directory / "recovered", "2" * 32),
-            "heir": Layout(directory / "heir", "1" * 32),  # a recovered disk keeps its pool's ID
+            "primary": SharedLayout(directory / "primary", "1" * 32),
+            "extension": SharedLayout(directory / "extension", "1" * 32, directory / "primary"),
+            "recovered": SharedLayout(directory / "recovered", "2" * 32),
+            "heir": SharedLayout(directory / "heir", "1" * 32),  # a recovered disk keeps its pool's ID
         }
         environment.install(directory)
         # The children inherit the modules that the product imports on first use.

@@ -128,6 +128,13 @@ def end_restore(world: World, node: Node) -> None:
     assert world.wait(is_over), f"a restore does not end: {node.pool}"
 
 
+def restore(world: World, node: Node, backup: Backup) -> None:
+    restore_id = node.call(backup_calls.start_restore(backup.manifest)).restore_id
+    node.call(backup_calls.stage_restore_part(restore_id, 0, backup.part))
+    node.call(backup_calls.commit_restore(restore_id))
+    end_restore(world, node)
+
+
 def check(world: World) -> None:
     """Take a last backup. Every partition accepts every backup, and a new pool restores it."""
     nodes = [node for pool in world.regions.values() for node in pool.nodes]
@@ -162,10 +169,7 @@ def _recover(world: World, file: bytes) -> None:
             world.counts["checked: key backup restored in a new pool"] += 1
     for backup in world.backups:
         if backup.file == file:
-            restore_id = node.call(backup_calls.start_restore(backup.manifest)).restore_id
-            node.call(backup_calls.stage_restore_part(restore_id, 0, backup.part))
-            node.call(backup_calls.commit_restore(restore_id))
-            end_restore(world, node)
+            restore(world, node, backup)
             for name in sorted(world.ledger.names - backup.incomplete):
                 _check_restored(world, node, backup, name)
             world.counts["checked: backup restored in a new pool"] += 1
