@@ -711,14 +711,16 @@ def test_the_full_backup_restores_in_a_new_pool(created: StoredPool, tmp_path: P
         (shutil.copytree if source.is_dir() else shutil.copy)(source, tmp_path / name)
     new = StoredPool(tmp_path)
     try:
-        new.commands(
+        *_, restored = new.commands(
             "mhsm up --attended" + " --payment" * ("payment" in new.content),
             "mhsm security-domain init-recovery --security-domain security-domain.json --output new.json",
             share("new.json", 2),
             share("new.json", 3),
             "mhsm backup check --from backup",
-            "mhsm backup restore --from backup --yes",
+            "mhsm backup restore --from backup --yes --json",
         )
+        (unknown,) = json.loads(restored)["exceptions"]
+        assert "does not record its pool's settings" in unknown
         assert_recovered(created, new)
     finally:
         new.end()

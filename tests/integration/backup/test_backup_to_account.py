@@ -10,7 +10,7 @@ import pytest
 from azure.storage.blob import generate_container_sas
 
 from tests.support.gateway_client import GatewayClient
-from tests.support.running_pool import until
+from tests.support.running_pool import mhsm, until
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full, pytest.mark.needs("azurite")]
 
@@ -20,8 +20,9 @@ READER, CONTRIBUTOR = "2a2b9908-6ea1-4ae2-8e65-a410df84e7d1", "ba92f5b4-2d11-453
 BY_IDENTITY = {"storageResourceUri": CONTAINER, "useManagedIdentity": True}
 
 
-def test_jobs_need_the_access_that_azure_requires(make_pool):
-    client = GatewayClient(make_pool(attended=False, options=("--activate", "--strict")).directory)
+def test_jobs_need_the_access_that_azure_requires(make_pool, tmp_path):
+    pool = make_pool(attended=False, options=("--activate", "--strict"))
+    client = GatewayClient(pool.directory)
 
     def call(method, url, body=None):
         reply = client.call(method, url, body)
@@ -88,5 +89,25 @@ def test_jobs_need_the_access_that_azure_requires(make_pool):
     assert error("/restore", BY_IDENTITY, folderToRestore=folder) == ""
     assert call("GET", f"{HSM}/keys/before")["key"] == key
     assert client.call("GET", f"{HSM}/keys/after").status == 404
+
+    firewall = pool.directory / "policy/firewall.json"
+    rules = {"defaultAction": "Deny", "ipRules": [{"value": "20.1.2.0/24"}]}
+    call("PATCH", hsm, {"properties": {"networkAcls": rules}})
+    until(firewall.exists, 60, "the firewall is in force")
+    mhsm("backup", "create", f"--output={tmp_path}/backup", f"--data-dir={pool.directory}")
+    call("PATCH", hsm, {"properties": {"networkAcls": {"defaultAction": "Allow"}}})
+    until(lambda: not firewall.exists(), 60, "the firewall is open")
+    for file in (tmp_path / "backup").iterdir():
+        query = by_sas("crdw")["token"]
+        headers = {"x-ms-blob-type": "BlockBlob"}
+        assert (
+            client.send("PUT", f"{CONTAINER}/closed/{file.name}?{query}", file.read_bytes(), headers).status
+            == 201
+        )
+    restored = job("/restore", BY_IDENTITY, folderToRestore="closed")
+    _, exception = restored["statusDetails"].splitlines()
+    assert (restored["status"], exception.partition(":")[0]) == ("Succeeded", "network rules")
+    assert exception in mhsm("compat", "report", f"--data-dir={pool.directory}", check=False).stdout
+
     call("DELETE", container)
     assert f"no container at {CONTAINER};" in error("/backup", by_sas("crdw"))

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import json
+import os
 import shutil
 from contextlib import closing
 from dataclasses import fields, replace
+from itertools import combinations
 from pathlib import Path
 
 import pytest
@@ -20,13 +22,15 @@ from hsm_pool.common import settings
 from hsm_pool.common.azure.firewall import Firewall
 from hsm_pool.data_directory import auto_heal, cloud_settings, node_settings, pool_files
 from hsm_pool.data_directory.cloud_settings import ALL_ADDRESSES, CloudSettings
+from hsm_pool.node.disk_recovery import survey
+from hsm_pool.node.disk_recovery.disks import Disk
 from hsm_pool.node.disk_recovery.inheritance import SETTINGS, Rule
-from hsm_pool.node.files import table
+from hsm_pool.node.files import inventory, table
 from hsm_pool.node.provisioning import payment_settings
 from hsm_pool.node.provisioning.layout import ExternalIssuer, NewPool, provision
 from hsm_pool.node.provisioning.machines import Machines
 from hsm_pool.partition.attestation import admission_policy
-from tests.support import lost_disks
+from tests.support import lost_disks, member_logs
 
 pytestmark = pytest.mark.slow
 DEFAULT = NewPool(attended=False, recoverable_days=90, etcd_binary="etcd")
@@ -46,6 +50,7 @@ def lose(disk, tmp_path):
     def create(**choices):
         provision(tmp_path / "original", replace(DEFAULT, pool_id=disk[0], **choices))
         lost_disks.write_log(tmp_path / "original/nodes/1/store", disk[1])
+        inventory.record(tmp_path / "original")
         return (tmp_path / "original").rename(tmp_path / "lost")
 
     return create
@@ -116,7 +121,9 @@ def test_each_setting_follows_its_rule(lose, recover, disk, tmp_path):
     lost = lose(**chosen)
     for source in (lost, lost / "nodes/1", lost / "nodes/1/store"):
         new, review = recover(source)
-        assert (new.pool_id, review["exceptions"]) == (disk[0], [])
+        controls, clock = review["exceptions"]
+        assert (new.pool_id, controls) == (disk[0], 'test controls: changed from "yes" to "no"')
+        assert "test clock" in clock
         for name, value in chosen.items():
             assert value != getattr(DEFAULT, name), name
             assert getattr(new, name) == (
@@ -130,7 +137,7 @@ def test_each_setting_follows_its_rule(lose, recover, disk, tmp_path):
     for name in chosen.keys() - {"admission_policy"}:
         new, review = recover(lost, **{name: getattr(DEFAULT, name)})
         assert getattr(new, name) == getattr(DEFAULT, name)
-        assert bool(review["exceptions"]) == (name not in without_warning), name
+        assert (review["exceptions"] != [controls, clock]) == (name not in without_warning), name
 
     (repository / "metadata/1.root.json").write_text('{"another": "root"}')
     keys.unlink()
@@ -305,3 +312,126 @@ def test_a_source_without_the_controllers_directory_says_that_healing_is_off(los
     assert not new.auto_heal
     assert any("--auto-heal" in exception for exception in review["exceptions"])
     assert not recover(lost, auto_heal=True)[1]["exceptions"]
+
+
+def test_the_last_valid_admission_policy_is_inherited(lose, recover):
+    valid = admission_policy.default_document().encode()
+    file = lose(admission_policy=b"{," + valid[1:]) / pool_files.ADMISSION_POLICY
+    Path(f"{file}.spare").write_bytes(valid)
+    new, review = recover(file.parents[1])
+    assert new.admission_policy == admission_policy.document_in_force(file) == valid
+    assert review["exceptions"] == [f"admission policy: {file} is invalid, so its spare was used"]
+
+
+def test_a_missing_file_never_counts_as_a_missing_restriction(lost_cloud, recover, tmp_path):
+    (lost_cloud / pool_files.ADMISSION_POLICY).write_text(admission_policy.default_document())
+    inventory.record(lost_cloud)
+    names = (pool_files.INVENTORY, "policy", table.RESOURCES, table.DOCUMENTS)
+    for missing in (each for size in range(1, 5) for each in combinations(names, size)):
+        salvaged = tmp_path / "salvaged"
+        shutil.rmtree(salvaged, ignore_errors=True)
+        shutil.copytree(lost_cloud, salvaged, ignore=shutil.ignore_patterns(*(Path(n).name for n in missing)))
+        new, review = recover(salvaged)
+        text = "".join(review["exceptions"])
+        is_open = review["settings"]["network rules"] == "all networks are admitted"
+        assert ("network rules" in text) == is_open, missing
+        assert ("admission policy" in text) == (not new.admission_policy), missing
+        assert ("locks" in text) == (table.DOCUMENTS in missing), missing
+
+
+@pytest.mark.parametrize(
+    ("directory", "survivor", "is_older"),
+    [
+        ([(9, 100), (9, 100), (9, 100)], None, False),
+        ([(9, 100), (9, 99), (3, 10)], None, False),  # one member had failed earlier
+        ([(9, 100), (8, 99), (8, 99)], None, False),  # the leader's last write was not committed
+        ([(9, 99), (9, 99)], (9, 100), False),
+        ([(3, 10), (3, 10), (3, 10)], (9, 100), True),
+        ([(9, 10), (9, 10), (9, 10)], (9, 100), True),  # a network rule needs no transaction
+        ([(3, 10), (3, 10), (9, 100)], None, True),  # the surviving node was moved into the copy
+    ],
+)
+def test_older_settings_are_reported_with_their_date(lose, disk, tmp_path, directory, survivor, is_older):
+    lost = lose()
+    ages = {lost / f"nodes/{index}/store": age for index, age in enumerate(directory)}
+    if survivor:
+        ages[tmp_path / "survivor/store"] = survivor
+    found = [Disk(path, None, disk[0], sequence, {}, 1000 * time) for path, (sequence, time) in ages.items()]
+    findings = survey.findings(max(found, key=lambda each: each.sequence), found)
+    assert findings.last_active_ms == 100_000
+    new = recover_from.new_pool(recover_from.Chosen(b"", {}, findings), DEFAULT, (), {})
+    assert (b"a copy that was in use until 1970-01-01T00:00:10Z" in new.disk_review) == is_older
+
+
+@pytest.mark.parametrize("machines", [None, Machines(("127.0.0.1", "127.0.0.2", "127.0.0.3"))])
+def test_the_new_pool_needs_no_file_of_the_lost_directory(lose, recover, tmp_path, machines):
+    repository = tmp_path / "repository"
+    for name in ("metadata/1.root.json", "targets/image", "signing.key"):
+        (repository / name).parent.mkdir(parents=True, exist_ok=True)
+        (repository / name).write_text(name)
+    keys = str(tmp_path / "original/jwks.json")
+    lost = lose(
+        tokens=ExternalIssuer("https://issuer.example", "audience", keys),
+        attestation_authorities=(settings.AttestationAuthority("https://attest.example", keys, ""),),
+        firmware_repository=repository,
+        cloud_files={"jwks.json": b"the keys"},
+    )
+    for file in lost.glob("nodes/*/partition.json"):
+        file.write_text(file.read_text().replace(str(repository), str(tmp_path / "original/repository")))
+    repository.rename(lost / "repository")
+    assert recover(lost, machines=machines)[1]["exceptions"] == []
+    shutil.rmtree(lost)
+    for directory in sorted(tmp_path.glob("new/machine-*")) or [tmp_path / "new"]:
+        moved = directory.rename(tmp_path / f"moved-{directory.name}")
+        for partition in node_settings.partitions(moved):
+            copy = Path(partition.firmware.repository)
+            assert [Path(each.keys).read_text() for each in partition.issuers] == ["the keys"] * 2
+            assert (copy / "targets/image").read_text() == "targets/image"
+            assert (copy / "targets").stat().st_mode & 0o777 == 0o755
+            assert not (copy / "signing.key").exists()
+
+
+def test_a_remote_issuers_ca_file_is_copied_or_reported(lose, recover, tmp_path):
+    url = "https://issuer.example"
+    issuer = ExternalIssuer(url, "audience", f"{url}/keys", str(tmp_path / "original/ca.crt"))
+    lost = lose(tokens=issuer, cloud_files={"ca.crt": b"the CA"})
+    (exception,) = recover(lost, machines=Machines(("127.0.0.1", "127.0.0.2", "127.0.0.3")))[1]["exceptions"]
+    assert f"uses {lost / 'ca.crt'}, which is in the lost directory" in exception
+    assert recover(lost)[1]["exceptions"] == []
+    shutil.rmtree(lost)
+    assert "policy/inherited/0/ca.crt" in (tmp_path / "new/pool.json").read_text()
+    assert (tmp_path / "new/policy/inherited/0/ca.crt").read_text() == "the CA"
+
+
+def test_a_link_out_of_the_lost_directory_is_reported_and_not_published(lose, recover, tmp_path):
+    lost = lose(tokens=ExternalIssuer("https://issuer.example", "audience", str(tmp_path / "original/link")))
+    (tmp_path / "secret").touch()
+    (lost / "link").symlink_to(tmp_path / "secret")
+    new, review = recover(lost)
+    assert not new.copied_files
+    assert "is a link to another directory" in review["exceptions"][0]
+
+
+def test_a_chosen_port_and_a_nested_pool_are_exceptions(lose, recover):
+    lost = lose(rest_port=8443)
+    (lost / "regions/mhsm/nodes").mkdir(parents=True)
+    nested, port = recover(lost)[1]["exceptions"]
+    assert "regions/mhsm is a separate pool" in nested
+    assert "--port 8443" in port
+    assert recover(lost, rest_port=8443)[1]["exceptions"] == [nested]
+
+
+def test_a_log_that_etcd_has_repaired_is_intact_unless_it_was_truncated_afterwards(lose, recover, disk):
+    store = lose() / "nodes/1/store"
+    shutil.rmtree(store)
+    lost_disks.write_log(store, disk[1], commit=len(disk[1]))
+    segment = member_logs.segment_of(store)
+    *_, last, end = member_logs.record_offsets(segment.read_bytes())
+    os.truncate(segment, end)
+    assert "ends early" in recover(store)[1]["exceptions"][0]
+    Path(f"{segment}.broken").write_bytes(
+        segment.read_bytes() + b"\xd0\x07" + bytes(6) + b"torn" + bytes(4096)
+    )
+    assert recover(store)[1]["exceptions"] == []
+    os.truncate(segment, last)
+    assert "ends early" in recover(store)[1]["exceptions"][0]

@@ -188,3 +188,10 @@ def test_a_job_that_azure_rejects_is_reported(cloud, rule, job):
     assert cloud.findings.rules() == [rule]
     cloud.enforce(rule)
     assert rule in cloud.error(**job)
+
+
+def test_an_exception_of_a_restore_is_a_notice_also_in_strict_mode(cloud):
+    cloud.enforce("restore-exception")
+    target = PATH + urlencode({"exception": "gave first a backup"})
+    assert cloud.router.handle(Request("GET", target, {"authorization": cloud.credential})).is_success
+    assert dict(cloud.findings.notices)["restore-exception"] == "gave first a backup"

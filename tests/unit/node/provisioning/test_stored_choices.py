@@ -180,7 +180,7 @@ def test_no_option_is_forgotten(originals: dict[str, Path]) -> None:
         "key_users",
         "primary",
         "auto_heal",
-        *("disk_copy", "disk_review", "cloud_files", "admission_policy"),
+        *("disk_copy", "disk_review", "cloud_files", "admission_policy", "copied_files", "copied_paths"),
         *("quota_bytes", "audit_retention_mebibytes"),
     } == {field.name for field in fields(NewPool)}
     for name, value in other.items():
