@@ -7,14 +7,12 @@ a file: the supervisor writes :data:`FILE` for each pool, and the partitions che
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import asdict, dataclass
 from functools import lru_cache
 from ipaddress import IPv4Network, ip_address, ip_network
-from pathlib import Path
 from typing import Any, Final
 
-from hsm_pool.common.files import spare_files
 from hsm_pool.common.json_fields import JsonFields
 
 FILE: Final = "firewall.json"
@@ -24,7 +22,6 @@ SUPPORT_HEADER: Final = "x-mhsm-firewall"
 PRIVATE_NETWORKS: Final = tuple(map(IPv4Network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16")))
 """The ranges of RFC 1918, which Azure rejects in IP rules."""
 
-_FILE_BYTES_MAX: Final = 256 * 1024
 _network = lru_cache(maxsize=1_024)(ip_network)
 
 
@@ -56,25 +53,6 @@ class Firewall:
             return True
         client = ip_address(address)
         return any(client in _network(allowed) for allowed in self.networks)
-
-
-def read(file: Path) -> Firewall:
-    """Raise OSError, or one of the errors of :meth:`Firewall.from_fields`."""
-    with file.open("rb") as stream:
-        return Firewall.from_fields(json.loads(stream.read(_FILE_BYTES_MAX)))
-
-
-def in_force(file: Path, read_copy: Callable[[Path], Firewall] = read) -> Firewall:
-    """Return the rules in a pool's :data:`FILE` or its spare. A damaged file admits nobody."""
-    for copy in spare_files.copies(file):
-        try:
-            return read_copy(copy)
-        except FileNotFoundError:
-            continue
-        except (OSError, ValueError, KeyError, TypeError):
-            # The supervisor writes the file again when the pool starts.
-            return Firewall(networks=(), trusted_services=False)
-    return Firewall()
 
 
 def allowed_networks(properties: JsonFields) -> tuple[str, ...] | None:

@@ -18,7 +18,7 @@ from typing import Final
 
 from hsm_pool import limits
 from hsm_pool.common import durations
-from hsm_pool.common.azure import cloud_identity, firewall
+from hsm_pool.common.azure import cloud_identity, firewall, firewall_file
 from hsm_pool.common.azure.azure_policy import pool_policy
 from hsm_pool.common.azure.azure_policy.pool_policy import PoolPolicy, ScopedRules
 from hsm_pool.common.azure.firewall import Firewall
@@ -264,7 +264,7 @@ def _of_pool_record(pool: PoolRecord) -> Protections:
 
 
 def _network_rules(settings: PartitionSettings) -> Protection:
-    rules = firewall.in_force(Path(settings.admission_policy_file).with_name(firewall.FILE))
+    rules = firewall_file.in_force(Path(settings.admission_policy_file).with_name(firewall.FILE))
     if rules.networks is None:
         return Protection(value=disk_review.describe_firewall(Firewall()))
     acls = {

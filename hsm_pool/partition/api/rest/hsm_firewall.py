@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from hsm_pool.common.azure import azure_hosts, firewall, isolated_addresses
+from hsm_pool.common.azure import azure_hosts, firewall_file, isolated_addresses
 from hsm_pool.common.azure.firewall import Firewall
 from hsm_pool.errors import PermissionDenied
 from hsm_pool.partition.api.http.messages import HttpRequest
@@ -33,7 +33,7 @@ class HsmFirewall:
         # Azure does not have the simulator's own routes, which also carry its logs and policy assignments.
         if not is_public_endpoint or request.target.startswith(OWN_ROUTES):
             return None
-        rules = firewall.in_force(self._file, self._read)
+        rules = firewall_file.in_force(self._file, self._read)
         address = caller.public_address or isolated_addresses.visible(request.address)
         if rules.admits(
             address, private_network=caller.private_network, trusted_service=caller.trusted_service
@@ -54,6 +54,6 @@ class HsmFirewall:
         identity = status.st_ino, status.st_size, status.st_ctime_ns
         cached_identity, rules = self._cached
         if identity != cached_identity:
-            rules = firewall.read(path)
+            rules = firewall_file.read(path)
             self._cached = identity, rules
         return rules

@@ -22,7 +22,7 @@ from hsm_pool.client.builders import backup_calls, testing_calls
 from hsm_pool.cloud import documents
 from hsm_pool.cloud.resource_manager import state
 from hsm_pool.cloud.resource_manager.policy import assignments
-from hsm_pool.common.azure import firewall
+from hsm_pool.common.azure import firewall, firewall_file
 from hsm_pool.common.azure.azure_policy import object_rules, pool_policy
 from hsm_pool.common.azure.resource_ids import SUBSCRIPTION_KEY
 from hsm_pool.common.files import spare_files
@@ -194,7 +194,7 @@ def _denied_requests(pool: Pool, first_file: bytes) -> set[str]:
     """The search has no REST server and no node agent, so some requests go to the code that decides them."""
     node = pool.nodes[2]
     policy_file = Path(node.settings.admission_policy_file)
-    rules = firewall.in_force(policy_file.with_name(firewall.FILE))
+    rules = firewall_file.in_force(policy_file.with_name(firewall.FILE))
 
     def fails(error: type[MHSMError], call: calls.Call) -> bool:
         try:
