@@ -24,7 +24,7 @@ _REMOVED_EXCEPTIONS = (
     ),
     ("a backup's officers", _PROTECTIONS, "if is_newer and is_same_pool:", "if True:"),
     ("a lagging disk", _INHERITED, "if findings.missing_sequence:", "if False:"),
-    ("older settings", _INHERITED, "if findings.lost and (age := findings.older_settings):", "if False:"),
+    ("older settings", _INHERITED, "(age := findings.older_settings):", "(age := None):"),
     ("a reset test clock", _INHERITED, "if lost.partition.testing:", "if False:"),
     (
         "a lost admission policy",
