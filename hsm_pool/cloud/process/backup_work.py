@@ -18,8 +18,9 @@ from hsm_pool.client.azure.azure_environment import write_authorities
 from hsm_pool.client.connection import Connection, token_partition
 from hsm_pool.client.locations import Location, open_location
 from hsm_pool.client.pool import Pool
+from hsm_pool.cloud.blobs import backups as job_routes
 from hsm_pool.cloud.blobs import sas
-from hsm_pool.cloud.blobs.backups import Job, Route, report_exception, request_route
+from hsm_pool.cloud.blobs.backups import Job, Route, request_route
 from hsm_pool.cloud.process.backup_courier import DOWNLOADS, JOB_SECONDS_MAX, JobFailed, Outcome
 from hsm_pool.common.azure import azure_hosts
 from hsm_pool.common.azure.backup_job import KEY_NOT_RESTORED
@@ -144,10 +145,11 @@ class BackupWork:
         if not exceptions:
             return ""
         created = backups.created(manifest)
-        if self._first_pool:
+        # A process of release 1.8 or earlier can import this module after an upgrade, and has no such notice.
+        if self._first_pool and hasattr(job_routes, "report_exception"):
             with suppress(OSError):  # a notice never fails a job
                 for exception in exceptions:
-                    report_exception(
+                    job_routes.report_exception(
                         self._first_pool, f"gave {self._hsm_name} a backup of {created}: {exception}"
                     )
         text = "\n".join([f"the backup was taken at {created}", *exceptions])

@@ -246,7 +246,9 @@ def test_settings_that_were_not_compared_are_no_all_clear(lost, tmp_path, monkey
 
 def test_an_azure_job_has_the_same_exceptions_as_details_and_notices(lost, new, tmp_path, monkeypatch):
     notices = []
-    monkeypatch.setattr(backup_work, "report_exception", lambda _, message: notices.append(message))
+    monkeypatch.setattr(
+        backup_work.job_routes, "report_exception", lambda _, message: notices.append(message)
+    )
     work = backup_work.BackupWork("", [], "", tmp_path, None, first_pool=tmp_path, hsm_name="contoso")
     location = open_location(str(lost.saved / "after"))
     with lost.client("administrator") as client:
