@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 import json
-from dataclasses import replace
 
 import pytest
 
-from tests.upgrade.released import CURRENT, VERSION_1_7
+from tests.upgrade.released import CURRENT, VERSION_1_8
 from tests.upgrade.stored_pool import StoredPool
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full, pytest.mark.timeout(900)]
-WITHOUT_SETTINGS = replace(VERSION_1_7, commit="bb67dac1", version="1.8.0")
-"""The last release whose backups have no settings."""
 DOMAIN = "--security-domain officers/security-domain.json"
 RESTORE = "mhsm backup restore --from backup --yes --json"
 RECOVERY = (
@@ -32,7 +29,7 @@ RECOVERY = (
 
 @pytest.mark.parametrize("is_new_backup", [False, True], ids=["from 1.8", "into 1.8"])
 def test_a_backup_restores_in_the_other_release(program_of, tmp_path, is_new_backup):
-    released = program_of(WITHOUT_SETTINGS)
+    released = program_of(VERSION_1_8)
     writer, reader = (CURRENT, released) if is_new_backup else (released, CURRENT)
     pool = StoredPool(tmp_path)
     (tmp_path / "message").write_text("signed")
