@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Container, Iterator, Sequence
+from itertools import pairwise
 from typing import Final
 
 from hsm_pool import limits
@@ -16,8 +17,7 @@ _ATTEMPTS_MIN: Final = 5
 _PAUSE_SECONDS_MIN: Final = 0.05
 _CLIENT_WORK: Final = 2
 """The time that a client may need for an attempt, as a multiple of the pool's."""
-_GROWTH_MIN: Final = 3
-"""With a backoff, the second half of the attempts takes at least this many times as long as the first."""
+_LONG_PAUSE_SECONDS: Final = 0.1
 _BACKOFF_ATTEMPTS_MIN: Final = 10
 _BACKOFF_SECONDS_MIN: Final = 0.5
 """A REST client reconnects after a 503, which can take as long as a short pause, but not this long."""
@@ -69,9 +69,10 @@ def _lacks_backoff(attempts: Sequence[Request], callers: int) -> bool:
 
 
 def _has_pauses(attempts: Sequence[Request], callers: int) -> bool:
-    # An exponential backoff begins with pauses that are too short to raise the mean.
-    middle = len(attempts) // 2
-    if _span(attempts[middle:]) > _GROWTH_MIN * _span(attempts[: middle + 1]):
+    # A client that tries each partition at once, and only then backs off, has a low mean but long pauses.
+    gaps = (later.began - earlier.began - earlier.seconds for earlier, later in pairwise(attempts))
+    pauses = [gap for gap in gaps if gap >= _LONG_PAUSE_SECONDS]
+    if len(pauses) > 1 and sum(pauses) > _span(attempts) / 3:
         return True
     served_seconds = sum(attempt.seconds for attempt in attempts)
     mean_gap = (_span(attempts) * callers - served_seconds) / (len(attempts) - callers)

@@ -185,7 +185,8 @@ def test_missing_output_is_shown_in_a_warning(first, second, actual, difference)
         (1, [0, 0.02, 0.04, 0.06], False),
         (1, [0, 0.02, 0.04, 0.14, 0.34, 0.74], False),
         (20, [0, 0.02, 0.2, 0.6, 1.4], False),
-        (1, [0, 0.01, 0.02, 0.03, 0.04, 0.08, 0.12, 0.2, 0.3], False),
+        (1, [0, 0.01, 0.02, 0.14, 0.15, 0.16, 0.4, 0.41, 0.42], False),
+        (1, [0, 0.01, 0.02, 0.03, 0.04, 0.05, 0.4, 0.41, 0.42], True),
     ],
 )
 def test_retries_without_a_pause_get_a_warning(threads, starts, warns):
