@@ -313,9 +313,16 @@ def _backup(keys: PoolKeys, records: list[model.Record]) -> None:
     domain = bundle.Domain(POOL_ID, 1)
     snapshot = bundle.Snapshot("source", 5, bytes(range(32)), 3, ("checkpoint",))
     sealer = bundle.Sealer("ab" * 16, domain, throwaway_key("backups"))
+    protection = record_pb2.Protection(
+        value="value", level=1, grants=["grant"], remedy="remedy", cloud_command="command"
+    )
+    domain_file = record_pb2.DomainFileIdentity(
+        digest=bytes(32), generation=1, sharing=2, required=3, officers=["a"]
+    )
+    origin = record_pb2.BackupOrigin(format=1, protections={"name": protection}, domain_file=domain_file)
     # One entry in each part, so that there are several parts and the order is kept.
     plaintexts = [
-        contents.serialize_part(keys, [entry]).reveal()
+        contents.serialize_part(keys, [entry], origin=origin).reveal()
         for part in contents.into_parts(entries)
         for entry in part
     ]
@@ -324,6 +331,8 @@ def _backup(keys: PoolKeys, records: list[model.Record]) -> None:
 
     manifest = bundle.open_manifest(manifest_file, POOL_ID, keys.backup_private_key)
     require(manifest.snapshot == snapshot, "the manifest differs from what was written")
+    first_part = bundle.open_part(manifest, 0, parts[0])
+    require(contents.origin_in(first_part) == origin, "the backup's settings differ from what was written")
     restored = [
         entry
         for index, part in enumerate(parts)

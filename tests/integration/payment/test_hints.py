@@ -75,7 +75,9 @@ def test_a_restore_mentions_lmks_if_they_can_matter(tmp_path, has_payment, sourc
         mock.patch.object(backup_commands.lost_access, "find", return_value=[]),
     ):
         pool = connect.return_value.__enter__.return_value
-        pool.connection.payment, pool.connection.pool_id, pool.call.return_value.keys = has_payment, "this", 2
+        pool.connection.payment = has_payment
+        pool.connection.pool_id = "this"
+        backups.check.return_value.keys = 2
         backups.manifest_of.return_value = json.dumps(manifest).encode()
         arguments = ["backup", "restore", "--yes", "--from", "backup", "--data-dir", str(tmp_path)]
         result = CliRunner().invoke(click.Group("mhsm", [backup_commands.backup_group]), arguments)

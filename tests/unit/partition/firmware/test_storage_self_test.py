@@ -102,9 +102,11 @@ def test_every_stored_protobuf_field_and_record_type_is_written_and_read(tests, 
             record_types.add(message.record_type)
         for field, value in message.ListFields():
             seen.add(f"{message.DESCRIPTOR.name}.{field.name}")
-            if field.message_type and not field.message_type.GetOptions().map_entry:
-                for item in [value] if isinstance(value, Message) else value:
-                    visit(item)
+            if field.message_type:
+                items = value.values() if field.message_type.GetOptions().map_entry else value
+                for item in [value] if isinstance(value, Message) else items:
+                    if isinstance(item, Message):
+                        visit(item)
         return message
 
     names = set(record_pb2.DESCRIPTOR.message_types_by_name) - OTHER_MESSAGES

@@ -20,7 +20,7 @@ from hsm_pool.errors import (
 )
 from hsm_pool.partition.api.grpc import crypto_service
 from hsm_pool.partition.api.grpc.crypto_service import CryptoService
-from hsm_pool.partition.backup import contents
+from hsm_pool.partition.backup import contents, protections
 from hsm_pool.partition.backup.bundle import Domain
 from hsm_pool.partition.core.commands import CreateVault, DeleteObject, UpdateVault
 from hsm_pool.partition.core.model import (
@@ -49,6 +49,7 @@ from hsm_pool.partition.services.pipeline.role_check import RoleCheck
 from hsm_pool.partition.store.chain import Head
 from hsm_pool.partition.store.committer import Mutation
 from mhsm.crypto.v1 import crypto_pb2
+from mhsm.record.v1.record_pb2 import BackupOrigin, PoolHeader
 from tests.support.core_commands import oid, payload_for
 from tests.support.served import Served, call_of
 from tests.support.states import ReplicaState, publish
@@ -126,8 +127,9 @@ def test_a_key_that_is_deleted_meanwhile_is_not_backed_up(monkeypatch: pytest.Mo
     settings = SimpleNamespace(pool_id=served.serving.keyring().pool_id)
     backups = Backups(cast("Any", SimpleNamespace(serving=lambda: served.serving, settings=settings)))
     monkeypatch.setattr(
-        backups, "_domain_and_key", lambda _: (Domain(settings.pool_id, 1), SecretBytes(bytes(32)))
+        backups, "_domain_and_key", lambda *_: (Domain(settings.pool_id, 1), SecretBytes(bytes(32)))
     )
+    monkeypatch.setattr(backups, "_header", PoolHeader)
     serialize = contents.serialize_part
 
     def paused(*arguments: Any) -> SecretBytes:
@@ -152,6 +154,8 @@ def test_backup_reports_the_sequence_of_its_snapshot(monkeypatch: pytest.MonkeyP
 
     monkeypatch.setattr(replica.peers, "wait_stable", others_write)
     monkeypatch.setattr(Backups, "_domain_and_key", lambda *_: (Domain("0" * 32, 1), SecretBytes(bytes(32))))
+    monkeypatch.setattr(Backups, "_header", lambda _: PoolHeader())
+    monkeypatch.setattr(protections, "origin", lambda *_: BackupOrigin())
     partition = SimpleNamespace(
         serving=lambda: served.serving,
         settings=SimpleNamespace(pool_id="0" * 32),
