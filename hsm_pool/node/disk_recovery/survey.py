@@ -20,6 +20,8 @@ from hsm_pool.partition.backup.disk_copy import DiskCopy
 _HEAD_FILE_BYTES_MAX: Final = 4096
 _SAME_MOMENT_MS: Final = 5_000
 """The members of one pool do not stop at the same instant."""
+_UNAPPLIED_MAX: Final = PARTITIONS
+"""When a pool fails, each partition may have a transaction in flight that only one disk has."""
 _CHOOSE: Final = "choose one disk with --recover-from"
 
 
@@ -84,8 +86,12 @@ def _age_if_older(newest_first: Sequence[Age], newest: Age) -> Age | None:
     if age.sequence < newest.sequence:
         return age
     # etcd commits on two disks. So if one of three is far ahead, it was moved into an older directory.
-    if len(newest_first) == PARTITIONS and all(each.last_active_ms for each in newest_first):
-        age = newest_first[1]
+    if len(newest_first) == PARTITIONS and all(each.sequence for each in newest_first):
+        # A node that has lost its disk has no date, but its partition's file has a sequence number.
+        if newest_first[1].sequence < newest.sequence - _UNAPPLIED_MAX:
+            return newest_first[1]
+        if all(each.last_active_ms for each in newest_first):
+            age = newest_first[1]
     if 0 < age.last_active_ms < newest.last_active_ms - _SAME_MOMENT_MS:
         return age
     return None

@@ -23,7 +23,7 @@ from hsm_pool.common.azure.firewall import Firewall
 from hsm_pool.data_directory import auto_heal, cloud_settings, node_settings, pool_files
 from hsm_pool.data_directory.cloud_settings import ALL_ADDRESSES, CloudSettings
 from hsm_pool.node.disk_recovery import survey
-from hsm_pool.node.disk_recovery.disks import Disk
+from hsm_pool.node.disk_recovery.disks import Disk, NoData
 from hsm_pool.node.disk_recovery.inheritance import SETTINGS, Rule
 from hsm_pool.node.files import inventory, table
 from hsm_pool.node.provisioning import payment_settings
@@ -361,6 +361,19 @@ def test_older_settings_are_reported_with_their_date(lose, disk, tmp_path, direc
     assert findings.last_active_ms == 100_000
     new = recover_from.new_pool(recover_from.Chosen(b"", {}, findings), DEFAULT, (), {})
     assert (b"a copy that was in use until 1970-01-01T00:00:10Z" in new.disk_review) == is_older
+
+
+@pytest.mark.parametrize(
+    ("applied", "is_older"),
+    [((20, 20), False), ((18, 17), False), ((19, 3), False), ((0, 3), False), ((9, 8), True)],
+)
+def test_nodes_without_a_disk_show_that_a_newer_disk_was_moved_in(lose, disk, monkeypatch, applied, is_older):
+    stores = [node / "store" for node in sorted(lose().glob("nodes/*"))]
+    heads = {store: [(sequence, b"")] for store, sequence in zip(stores, applied, strict=False)}
+    monkeypatch.setattr(survey, "_saved_heads", lambda store, _: heads[store])
+    chosen = Disk(stores[2], None, disk[0], 20, {}, 100_000)
+    findings = survey.findings(chosen, [*(Disk(store, NoData()) for store in heads), chosen])
+    assert findings.older_settings == ((9, 0) if is_older else None)
 
 
 @pytest.mark.parametrize("machines", [None, Machines(("127.0.0.1", "127.0.0.2", "127.0.0.3"))])
