@@ -269,7 +269,8 @@ def restore(location: str, yes: bool, common: CommonOptions) -> None:
             echo("any Payment HSM local master keys (LMKs) in the backup replace this pool's LMKs", err=True)
             lmk_hint = "\nmhsm payment status"
         elif source_pool_id != pool.connection.pool_id:
-            lmk_hint = "\nif the backup has Payment HSM LMKs, restart the pool with --payment to use them"
+            lmk_hint = "\nif the backup has Payment HSM LMKs, restart the pool with --payment, "
+            lmk_hint += "and check the backup again"
         replaced = format_count(counts.keys_replaced, "object")
         prompt = f"destroy the {replaced} of this pool and restore {counts.keys}?"
         if not yes and not confirmed(prompt, f"mhsm backup restore --from {quote(location)} --yes"):

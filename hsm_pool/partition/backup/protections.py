@@ -73,10 +73,12 @@ def exceptions(
 ) -> list[str]:
     """Return a line for each of the backup's protections that this pool lacks, with its remedy."""
     cloud = cloud_identity.load(settings)
+    # An assignment can deny the commands of the other remedies, so it is listed after them.
+    names = sorted(backup.protections, key=lambda name: (name.startswith(_ASSIGNMENTS), name))
     lacking = {
-        name: protection
-        for name, protection in sorted(backup.protections.items())
-        if not _covers(own.protections.get(name, Protection()), protection)
+        name: backup.protections[name]
+        for name in names
+        if not _covers(own.protections.get(name, Protection()), backup.protections[name])
     }
     current = {name: own.protections.get(name, Protection(value=NONE)).value for name in lacking}
     changes = disk_review.changes({name: each.value for name, each in lacking.items()}, current)
@@ -246,12 +248,14 @@ def _of_pool_record(pool: PoolRecord) -> Protections:
         "test clock": Protection(
             value=f"{offset} ahead",
             level=pool.clock_offset_ms,
-            remedy=f"keys that had expired work again; in a pool created with --testing, run: {advance}",
+            remedy="keys that had expired work again; this needs a pool created with --testing, "
+            f"in which you run: {advance}",
         ),
         SECURITY_VERSION: Protection(
             value=str(pool.security_version_floor),
             level=pool.security_version_floor,
-            remedy=_run("mhsm-fabric patch VERSION"),
+            remedy="give the pool a --firmware-repository that has an image with this security version "
+            "(mhsm help firmware), and run: mhsm-fabric patch VERSION",
         ),
         "key management through Resource Manager": Protection(
             value="on" if through_arm else "off",

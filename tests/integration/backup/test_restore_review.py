@@ -137,6 +137,12 @@ def test_a_setting_without_a_rank_is_an_exception_in_both_directions(describe, n
         assert names == ([] if backup is target else [name])
 
 
+def test_a_policy_assignment_is_listed_after_the_remedies_that_it_could_deny(describe):
+    backup = describe(policy(), purge_protection=True)
+    found = compare(backup, describe())
+    assert [each.split()[0] for each in found] == ["purge", "Azure"]
+
+
 def test_every_recorded_setting_has_a_case(describe):
     partition, origin = describe(files=policy())
     assert set(origin.protections) == {case[0] for case in (*CASES, *UNRANKED)}
