@@ -100,7 +100,8 @@ def test_a_killed_partition_stays_dead_while_clients_work(testing_pool, seconds)
     assert advice(directory) == [("mhsm fault release", None)]
     assert run(directory, "fault hold kill-partition --partition 1", 1)["reason"] == "FAULT_HELD"
     assert run(directory, "fault release --partition 0") == {"released": [], "held": [held]}
-    assert run(directory, "fault release") == {"released": [held | {"ended_early": False}], "held": []}
+    released = held | {"ended_early": False, "miss": "NOT_CHECKED"}
+    assert run(directory, "fault release") == {"released": [released], "held": []}
     assert testing_pool.all_serve()
     owner = GatewayClient(directory)
     for _ in range(30):  # a third of these reach the restarted partition's socket on the shared port
