@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 
 import pytest
 
@@ -114,3 +115,18 @@ def test_the_pool_returns_with_its_keys(unit, command):
     unit.run(f"systemctl {command} mhsm")
     unit.await_serving(partitions)
     assert "signer" in unit.mhsm("key list")
+
+
+def test_the_pool_starts_once_another_program_has_released_its_port(unit):
+    partitions = unit.await_serving()
+    assert unit.show("OOMPolicy") == "continue"
+    port = unit.run(f"cat {DATA}/rest-port")
+    unit.run("systemctl stop mhsm")
+    holder = (
+        f"import socket, subprocess; held = socket.create_server(('127.0.0.1', {port})); "
+        "subprocess.run('systemctl start mhsm; "
+        "until [ `systemctl show mhsm --value --property NRestarts` -gt 6 ]; do sleep 0.2; done', "
+        "shell=True, timeout=90)"
+    )
+    unit.run(f"{PYTHON} -c {shlex.quote(holder)}")
+    unit.await_serving(partitions)
