@@ -65,7 +65,8 @@ def set_file_owner(file: Path, mode: int, user: int, group: int) -> None:
     """
     descriptor = open_own_file(file, os.O_RDONLY)
     try:
-        os.fchmod(descriptor, mode)  # only the owner sets it
+        if stat.S_IMODE(os.fstat(descriptor).st_mode) != mode:
+            os.fchmod(descriptor, mode)  # only the owner may, so a repeated call must skip it
         os.fchown(descriptor, user, group)
     finally:
         os.close(descriptor)

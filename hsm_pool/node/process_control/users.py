@@ -187,7 +187,10 @@ def _assign_node(node: Path, users: Users) -> None:
     node.chmod(_SEARCHABLE)
     # The agent reads its children's ports and paths from this file, which contains no secret.
     set_file_owner(node / PARTITION_FILE, 0o640, users.partition, users.node_agent)
-    ownership.assign_partition_directory(node / "partition", users.node)
+    # An interrupted replacement has moved the directory aside, and the agent still needs the counter in it.
+    for directory in (node / "partition", *node.glob("partition.replaced-*")):
+        if directory.is_dir() and not directory.is_symlink():
+            ownership.assign_partition_directory(directory, users.node)
     if (node / "firmware").is_dir():
         # The agent records each image's start count in this directory.
         set_directory_owner(node / "firmware", 0o2770, (users.partition, users.node_agent))

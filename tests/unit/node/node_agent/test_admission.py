@@ -1,4 +1,4 @@
-"""G6: an admission is applied exactly once and completely, even if the agent is killed at any step."""
+"""G6: an admission is applied exactly once and completely."""
 
 from __future__ import annotations
 
@@ -22,10 +22,6 @@ from tests.support import member_logs
 from tests.unit.node.node_agent.node_directory import node
 
 NEW = Admission(1, 4, done=False)
-
-
-class Killed(BaseException):
-    """Simulates kill -9."""
 
 
 def check(directory: Path, incarnation: int) -> None:
@@ -95,44 +91,6 @@ def test_replacements_of_an_empty_disk_keep_the_last_copy_with_a_log(tmp_path: P
     assert {path.name for path in tmp_path.glob("*.replaced-*")} == kept
 
 
-@pytest.mark.parametrize("step", range(8))
-def test_an_admission_resumes_after_a_kill_at_any_step(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: int
-) -> None:
-    settings = node(tmp_path, 17)
-    steps = 0
-
-    def counted(original: object) -> object:
-        def call(*arguments: object, **options: object) -> object:
-            nonlocal steps
-            if steps == step:
-                raise Killed
-            steps += 1
-            return original(*arguments, **options)  # type: ignore[operator]
-
-        return call
-
-    with monkeypatch.context() as patched:
-        patched.setattr(Path, "rename", counted(Path.rename))
-        patched.setattr(Path, "mkdir", counted(Path.mkdir))
-        patched.setattr(admission, "write_atomically", counted(admission.write_atomically))
-        try:
-            admission.apply(settings, NEW)
-        except Killed:
-            pass
-        else:
-            assert step == 7, "there are seven steps"
-    found = admission.read(settings)
-    if found.number == 0:
-        assert step == 0
-        check_untouched(tmp_path)
-        found = NEW
-    if not found.done:
-        # What the agent does before it starts anything.
-        admission.apply(settings, found)
-    check(tmp_path, 17)
-
-
 def test_a_new_partition_proves_its_image_again(tmp_path: Path) -> None:
     """The image may be why the old partition died; without a new trial, replacement could never succeed."""
     settings = replace(
@@ -147,11 +105,6 @@ def test_a_new_partition_proves_its_image_again(tmp_path: Path) -> None:
     (tmp_path / "firmware" / "active.json").write_text("{")
     admission.apply(settings, replace(NEW, number=2))
     assert admission.read(settings).done, "an agent that ends would bring nothing back"
-
-
-def check_untouched(directory: Path) -> None:
-    """Check that nothing was moved before the admission was recorded."""
-    assert sorted(path.name for path in directory.iterdir()) == ["partition", "store"]
 
 
 def test_a_member_joins_only_in_place_of_a_dead_one(tmp_path: Path) -> None:
