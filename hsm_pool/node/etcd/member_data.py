@@ -19,6 +19,7 @@ from google.protobuf.message import DecodeError
 from hsm_pool.common.files.regular_files import open_regular_file
 from hsm_pool.common.health.etcd_versions import OLDEST
 from hsm_pool.node.etcd import bolt, wal, wal_frames
+from mhsm.etcd.v3.rpc_pb2 import KeyValue
 from mhsm.etcd.v3.wal_pb2 import ConfChange, InternalRaftRequest, RaftEntry, V2Request, WalRecord
 
 Minor = tuple[int, int]
@@ -181,6 +182,12 @@ def _adds_member_again(member: Path, added: dict[int, int]) -> bool:
 def applied_index(database: bolt.Database) -> int:
     """Return the last Raft index that is in the database."""
     return int.from_bytes(dict(database.items(b"meta")).get(b"consistent_index", b"")[:8])
+
+
+def stored_keys(database: bolt.Database) -> Iterator[tuple[bytes, KeyValue]]:
+    """Yield each revision with its key and value. Raise ValueError or DecodeError."""
+    for revision, value in database.items(b"key"):
+        yield revision, KeyValue.FromString(value)
 
 
 def _stored_applied_index(member: Path) -> int:

@@ -19,6 +19,7 @@ _FRAME_START: Final = re.compile(rb"(?=\0{4}[\0\x81-\x87]\x08[\x02\x03]\x10)")
 """Matches an entry or a Raft state, from the fourth byte of its header to the tag of its checksum."""
 _MATCH_OFFSET: Final = 3
 _SEARCH_BYTES: Final = 64 * 1024
+_SECTOR_BYTES: Final = 512
 
 
 class Frame(NamedTuple):
@@ -59,6 +60,25 @@ def frames(file: BinaryIO, offset: int = 0) -> Iterator[Frame]:
             return
         yield frame
         offset = frame.end
+
+
+def is_torn(segment: Path, offset: int) -> bool:
+    """Return whether an invalid record looks like an interrupted write. Raise OSError.
+
+    That is etcd's test (isTornEntry): the record's part of some sector has only zeros, or does not exist.
+    """
+    with segment.open("rb") as file:
+        frame = next(frames(file, offset), None)
+        if frame is None:
+            return True
+        position = offset + HEADER_BYTES
+        while position < frame.end:
+            size = min(_SECTOR_BYTES - position % _SECTOR_BYTES, frame.end - position)
+            part = file.read(size)
+            if len(part) < size or not any(part):
+                return True
+            position += size
+    return False
 
 
 def find_frame(file: BinaryIO, start: int, end: int) -> int | None:
