@@ -142,8 +142,7 @@ def read_database(path: Path) -> Keyspace:
         for key, _ in database.items(b"alarm"):
             alarm = rpc_pb2.AlarmMember.FromString(key)
             keyspace.alarms.add((alarm.member_id, alarm.alarm))
-        for revision, value in database.items(b"key"):
-            stored = rpc_pb2.KeyValue.FromString(value)
+        for revision, stored in member_data.stored_keys(database):
             if len(revision) > _REVISION_BYTES:
                 keyspace.values.pop(stored.key, None)
             else:
