@@ -21,6 +21,7 @@ from hsm_pool.client import calls
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import CeremonyState, MHSMError, PermissionDenied
 from hsm_pool.partition.attestation.verifier import unverified_claims
+from hsm_pool.partition.core.cluster.membership import INCARNATIONS_PER_ADMISSION
 from hsm_pool.status.ceremonies import SUPERSEDED
 
 
@@ -74,6 +75,8 @@ def _cause(attempt: Attempt, pool: Pool) -> str:
     partition = f"partition {attempt.partition}"
     if before is None or current is None:
         return f"it is not in progress at {partition}"
+    if current.boot_count // INCARNATIONS_PER_ADMISSION > before.boot_count // INCARNATIONS_PER_ADMISSION:
+        return f"{partition} was replaced after it began, by an automatic repair or an operator"
     if current.measurement != before.measurement:
         return f"{partition} was patched or upgraded after it began"
     if current.boot_count != before.boot_count:
