@@ -39,6 +39,13 @@ groups:
         labels: {severity: warning}
         annotations: {summary: "etcd member {{ $labels.member }} is down."}
 
+      # A repair, a restart or a patch also blocks other repairs, but ends sooner.
+      - alert: MhsmAutoHealBlocked
+        expr: max by (job) (mhsm_auto_heal_blocked) == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "Automatic healing is on, but cannot act."}
+
       # Comparing with the median cancels any error of Prometheus's own clock.
       - alert: MhsmClockWrong
         expr: >

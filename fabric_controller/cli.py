@@ -155,9 +155,10 @@ def status(settings: FabricSettings, *, watch: bool, as_json: bool) -> None:
     as an error. If the controller's journal file is damaged, the partitions are still shown, and the exit
     code is 1.
     """
+    from fabric_controller import local_obstacles
     from fabric_controller.controller import running_controller, status_document
     from fabric_controller.observe import initial_snapshot
-    from fabric_controller.report import damaged_document, healing_document, suggestions, work_document
+    from fabric_controller.report import auto_heal_document, damaged_document, suggestions, work_document
 
     snapshot = initial_snapshot(settings.indexes)
     work = Work()
@@ -177,8 +178,12 @@ def status(settings: FabricSettings, *, watch: bool, as_json: bool) -> None:
                 )
                 document = status_document(settings.pool_id, snapshot, work_status)
                 document["controller"] = running_controller(Path(settings.data_directory))
-                is_healing = journal is not None and settings.auto_heals()
-                document["auto_heal"] = healing_document(snapshot, work) if is_healing else None
+                document["auto_heal"] = None
+                if journal is not None and settings.auto_heals():
+                    is_alive = bool(document["controller"] and document["controller"]["alive"])
+                    document["auto_heal"] = auto_heal_document(
+                        snapshot, work, local_obstacles.read(settings), controller_is_alive=is_alive
+                    )
                 if as_json:
                     click.echo(json.dumps(document))
                 else:

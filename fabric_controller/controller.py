@@ -22,15 +22,15 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
 
-from fabric_controller import healing
-from fabric_controller.enclave_client import EnclaveClient, EnclaveError
+from fabric_controller import repair_rule
+from fabric_controller.enclave_client import AUTO_HEAL_OFF, EnclaveClient, EnclaveError
 from fabric_controller.hardening import harden, in_force
 from fabric_controller.issuing import issue
 from fabric_controller.journal import Journal, JournalLocked
 from fabric_controller.json_log import JsonLog
 from fabric_controller.observe import PoolSnapshot, as_document, initial_snapshot, observe
 from fabric_controller.own_files import open_own_file
-from fabric_controller.planner import Act, Done, Halt, Withdraw, new_failures, plan
+from fabric_controller.planner import Act, Done, Halt, StallClock, Withdraw, new_failures, plan
 from fabric_controller.report import work_document
 from fabric_controller.settings import FabricSettings
 from fabric_controller.work import Issuer, Work, failure_entry, goal_entry
@@ -216,6 +216,7 @@ def take_step(
     logger: JsonLog,
     *,
     auto_heal: bool = False,
+    stall_clock: StallClock | None = None,
 ) -> bool:
     """Take the next step of the current restart, patch or replacement; return whether one was taken.
 
@@ -229,11 +230,12 @@ def take_step(
             return False
         for image in new_failures(snapshot, work):
             journal.append(failure_entry(image))
-        if auto_heal and (repair := healing.assess(snapshot, work).start):
+        if auto_heal and (repair := repair_rule.assess(snapshot, work).start):
             journal.append(goal_entry(repair))
             logger.warning("automatic repair", partition=repair.partition, cause=repair.cause)
             return True
-        decision = plan(snapshot, work, time.time_ns() // 1_000_000)
+        timed_work = stall_clock.applied_to(work) if stall_clock else work
+        decision = plan(snapshot, timed_work, time.time_ns() // 1_000_000)
         match decision:
             case Act(verb, partition, argument):
                 code = "OK"
@@ -273,10 +275,15 @@ def run(
     """
     status_file = StatusFile(settings, logger)
     snapshot = initial_snapshot(settings.indexes)
-    verdict = None
+    auto_heal_state: str | None = None
+    stall_clock = StallClock()
     while not stop.is_set():
-        counter = journal.refresh().counter
-        snapshot, changes = observe(snapshot, client.get_status_of_all(verdict.state if verdict else None))
+        work = journal.refresh()
+        counter = work.counter
+        goal_halted = auto_heal_state == repair_rule.Healing.OTHER_WORK and work.halted is not None
+        snapshot, changes = observe(
+            snapshot, client.get_status_of_all(auto_heal_state, goal_halted=goal_halted)
+        )
         for change in changes:
             logger.info(
                 "changed",
@@ -286,12 +293,22 @@ def run(
                 after=change.after,
             )
         work = journal.refresh()
-        status_file.update(snapshot, work, time.monotonic())
-        verdict = healing.assess(snapshot, work) if settings.auto_heals() else None
+        stall_clock = stall_clock.after_round(snapshot, work, time.time_ns() // 1_000_000)
+        status_file.update(snapshot, stall_clock.applied_to(work), time.monotonic())
+        verdict = repair_rule.assess(snapshot, work) if settings.auto_heals() else None
+        auto_heal_state = verdict.state if verdict else AUTO_HEAL_OFF
         starts_repair = verdict is not None and verdict.start is not None
         if work.goal is not None or starts_repair or new_failures(snapshot, work):
             try:
-                take_step(journal, client, snapshot, counter, logger, auto_heal=starts_repair)
+                take_step(
+                    journal,
+                    client,
+                    snapshot,
+                    counter,
+                    logger,
+                    auto_heal=starts_repair,
+                    stall_clock=stall_clock,
+                )
             except JournalLocked:  # an operator's command, possibly hung, has the lock: retry next round
                 logger.warning("the journal is held")
         stop.wait(WORK_SECONDS if work.running or starts_repair else POLL_SECONDS)

@@ -20,7 +20,7 @@ from typing import Any, Final, Self
 import grpc
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
-from fabric_controller.observe import Condition, Failure, Observation, State, Status
+from fabric_controller.observe import Condition, Failure, FirmwareFailure, Observation, State, Status
 from fabric_controller.settings import FabricSettings
 from fabric_controller.work import FIRMWARE_VERSION_MAX, INCARNATION_MAX, OUTCOME_UNKNOWN_CODES, Verb
 from mhsm.enclave.v1 import enclave_pb2, enclave_pb2_grpc
@@ -39,10 +39,10 @@ METADATA_BYTES_MAX: Final = 4096
 REPLY_REFUSED: Final = "REPLY_REFUSED"
 """Error code for a response that violates the API contract. All other codes are gRPC status codes."""
 
+AUTO_HEAL_OFF: Final = "UNSPECIFIED"
+
 _FIRMWARE_FAILURES: Final = {
-    number: name.removeprefix("FIRMWARE_FAILURE_")
-    for name, number in enclave_pb2.FirmwareFailure.items()
-    if number not in {enclave_pb2.FIRMWARE_FAILURE_UNSPECIFIED, enclave_pb2.FIRMWARE_FAILURE_INVALID_POLICY}
+    enclave_pb2.FirmwareFailure.Value(f"FIRMWARE_FAILURE_{each}"): each for each in FirmwareFailure
 }
 """Other numbers are dropped like unknown fields, because a patch can install firmware that has more."""
 
@@ -124,8 +124,10 @@ class EnclaveClient:
         # Use blocking calls in our own threads rather than gRPC futures. gRPC runs those on a daemon thread,
         # which can be killed at interpreter exit while holding a lock that shutdown needs.
         self._threads = ThreadPoolExecutor(len(self._channels))
-        self._knows_healing = dict.fromkeys(self._channels, False)
-        """Whether each partition accepts the state of healing. Firmware of 1.7 and earlier does not."""
+        self._accepts_state = dict.fromkeys(self._channels, False)
+        """Whether each partition accepts the state of automatic healing. Firmware of 1.7 does not."""
+        self._accepts_halt = dict.fromkeys(self._channels, True)
+        """False once a partition has rejected the field ``goal_halted``, as firmware of 1.8 does."""
 
     def __enter__(self) -> Self:
         return self
@@ -139,29 +141,45 @@ class EnclaveClient:
             channel.close()
         self._threads.shutdown()
 
-    def get_status_of_all(self, healing: str | None = None) -> dict[int, Observation]:
+    def get_status_of_all(
+        self, auto_heal_state: str | None = None, *, goal_halted: bool = False
+    ) -> dict[int, Observation]:
         """Poll all partitions concurrently, within one deadline. Errors are returned as Failure values.
 
-        ``healing`` names a HealingState, which the partitions show to operators on every machine.
+        Only the running controller passes the arguments, which the partitions show to operators on every
+        machine. ``auto_heal_state`` names a HealingState, or is AUTO_HEAL_OFF.
         """
-        observe = partial(self._observe, healing)
+        observe = partial(self._observe, auto_heal_state, goal_halted)
         # All calls are started before the first is waited for: three silent partitions cost 2 s, not 6.
         return dict(zip(self._stubs, self._threads.map(observe, self._stubs), strict=True))
 
-    def _observe(self, healing: str | None, index: int) -> Observation:
+    def _observe(self, auto_heal_state: str | None, goal_halted: bool, index: int) -> Observation:
         deadline = time.monotonic() + CALL_SECONDS
         request = enclave_pb2.GetStatusRequest()
-        if healing and self._knows_healing[index]:
-            request.healing = enclave_pb2.HealingState.Value(f"HEALING_STATE_{healing}")
+        if auto_heal_state and self._accepts_state[index]:
+            request.healing = enclave_pb2.HealingState.Value(f"HEALING_STATE_{auto_heal_state}")
+            request.goal_halted = goal_halted and self._accepts_halt[index]
         try:
-            reply = _reply(self._stubs[index].GetStatus, request, CALL_SECONDS)
+            reply = self._get_status(request, index, deadline)
             healthy = reply.healthy if reply.HasField("healthy") else self._check_health(index, deadline)
             status = self._status(reply, index, healthy=healthy)
         except EnclaveError as error:
-            self._knows_healing[index] = False  # it may be restarting with other firmware
+            # It may be restarting with other firmware.
+            self._accepts_state[index] = False
+            self._accepts_halt[index] = True
             return Failure(error.code)
-        self._knows_healing[index] |= bool(status.conditions)
+        self._accepts_state[index] |= bool(status.conditions)
         return status
+
+    def _get_status(self, request: enclave_pb2.GetStatusRequest, index: int, deadline: float) -> Any:
+        try:
+            return _reply(self._stubs[index].GetStatus, request, CALL_SECONDS)
+        except EnclaveError as error:
+            if not request.goal_halted or error.code != grpc.StatusCode.INVALID_ARGUMENT.name:
+                raise
+        self._accepts_halt[index] = False
+        request.goal_halted = False
+        return _reply(self._stubs[index].GetStatus, request, deadline - time.monotonic())
 
     def _check_health(self, index: int, deadline: float) -> bool:
         """Return whether a partition passes a gRPC health check.

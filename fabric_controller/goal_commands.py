@@ -227,6 +227,7 @@ def replace(
             f"partition {partition} cannot be replaced while {obstacle}",
             _recovery_hints(settings, snapshot, besides=partition),
         )
+    _warn_of_obstacle(settings, snapshot, partition)
     if not yes:
         _ask_before_replacing(settings, view, dry_run=dry_run)
     _submit_goal(
@@ -241,6 +242,18 @@ def replace(
     )
 
 
+def _warn_of_obstacle(settings: FabricSettings, snapshot: PoolSnapshot, node: int) -> None:
+    from fabric_controller import local_obstacles
+    from fabric_controller.observe import Condition, State
+
+    # A quarantine also causes this condition, and is an ordinary reason for a replacement.
+    is_quarantined = snapshot.view(node).state_name == State.QUARANTINED
+    if obstacle := local_obstacles.read(settings).get(node):
+        echo(f"warning: node {node} may be unable to finish the replacement: {obstacle}", err=True)
+    elif snapshot.condition(node) is Condition.NEEDS_OPERATOR and not is_quarantined:
+        echo(f"warning: mhsm status says whether the agent of node {node} can finish a replacement", err=True)
+
+
 def _ask_before_replacing(settings: FabricSettings, view: PartitionView, *, dry_run: bool) -> None:
     """Ask the user for confirmation before replacing a partition that still responds.
 
@@ -253,9 +266,8 @@ def _ask_before_replacing(settings: FabricSettings, view: PartitionView, *, dry_
     with open_journal(settings) as journal:
         if not view.responding or view.state_name == State.QUARANTINED or half_replaced(view, journal.work):
             return
-    prompt = (
-        f"partition {view.index} still responds and is {view.condition}; move its data aside and replace it?"
-    )
+    state = view.description
+    prompt = f"partition {view.index} still responds and is {state}; move its data aside and replace it?"
     if dry_run:
         echo(f"it would ask: {prompt}", err=True)
     else:

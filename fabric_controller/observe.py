@@ -44,6 +44,24 @@ class Condition(StrEnum):
     HEALTHY = "HEALTHY"
 
 
+class FirmwareFailure(StrEnum):
+    """The members are those of mhsm.enclave.v1.FirmwareFailure, without UNSPECIFIED and INVALID_POLICY."""
+
+    NO_REPOSITORY = "NO_REPOSITORY"
+    NOT_PUBLISHED = "NOT_PUBLISHED"
+    EXPIRED = "EXPIRED"
+    NOT_VERIFIED = "NOT_VERIFIED"
+    BELOW_FLOOR = "BELOW_FLOOR"
+    OLDER = "OLDER"
+    SELF_TEST = "SELF_TEST"
+    CRASHED = "CRASHED"
+    READ_BACK = "READ_BACK"
+    FAULTY = "FAULTY"
+    CHANGED = "CHANGED"
+    TIMED_OUT = "TIMED_OUT"
+    UNREADABLE = "UNREADABLE"
+
+
 @dataclass(frozen=True, slots=True)
 class Status:
     state: State
@@ -57,8 +75,7 @@ class Status:
     """The running firmware version, or 0 for the originally installed firmware."""
     firmware_confirmed: bool | None = True
     """None if the firmware is too old to report it."""
-    firmware_failure: str | None = None
-    """The name of an mhsm.enclave.v1.FirmwareFailure, without its prefix."""
+    firmware_failure: FirmwareFailure | None = None
     conditions: Mapping[int, Condition] = field(default_factory=dict)
     """By index, the other nodes whose agents have recently reported to this partition."""
     has_invalid_policy: bool = False
@@ -110,7 +127,8 @@ class PartitionView:
         return self.status.state.value if self.status and self.responding else "UNREACHABLE"
 
     @property
-    def condition(self) -> str:
+    def description(self) -> str:
+        """The state in words for operators."""
         if self.status and self.responding and self.status.state is State.SERVING and not self.serving:
             return "SERVING, but unhealthy" if self.status.fresh else "SERVING, but without a lease"
         return self.state_name

@@ -132,7 +132,7 @@ def resume(settings: FabricSettings, *, partition: int | None, dry_run: bool, as
             fail(blocker, f"mhsm-fabric replace {partition}" if partly_replaced else "mhsm-fabric status")
         if dry_run:
             state_name = view.state_name
-            text = f"partition {partition} is {view.condition} and would be resumed"
+            text = f"partition {partition} is {view.description} and would be resumed"
             return print_result(
                 text, {"dry_run": True, "partition": partition, "state": state_name}, as_json=as_json
             )

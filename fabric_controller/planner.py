@@ -23,8 +23,8 @@ import math
 from dataclasses import dataclass, replace
 from typing import Final
 
-from fabric_controller import canary, healing
-from fabric_controller.observe import Condition, PartitionView, PoolSnapshot, State
+from fabric_controller import canary, repair_rule
+from fabric_controller.observe import Condition, FirmwareFailure, PartitionView, PoolSnapshot, State
 from fabric_controller.settings import timeout_factor
 from fabric_controller.work import (
     OK,
@@ -59,32 +59,49 @@ BACKOFF_MS: Final = {
 
 STALL_TIMEOUT_MS: Final = round(90_000 * timeout_factor())
 
+_ROUND_MS_MAX: Final = 30_000
+"""A longer gap between two rounds means that the controller did not run."""
+
 _DRAIN_NOTICE_MS: Final = 1_000
 """Until a drained partition's next lease renewal, its peers count it as serving and reject a replacement."""
 
 UNREPORTED_CONFIRMATION_MS: Final = 20_000
 """How long one start of firmware from release 1.2 or earlier needs, at most, until it is confirmed."""
 
-_FAILURES: Final = {
-    "NO_REPOSITORY": "the pool has no firmware repository",
-    "NOT_PUBLISHED": "{firmware} is not published",
-    "EXPIRED": "the signatures of the firmware repository have expired",
-    "NOT_VERIFIED": "the repository or the image failed verification; see {node}/logs/partition.log",
-    "BELOW_FLOOR": "its security version is below the pool's minimum",
-    "OLDER": "it is older than the running version, and the other two partitions do not both run it",
-    "SELF_TEST": "the image failed its self-test; {node}/firmware/self-test.txt lists the failures",
-    "CRASHED": "the image crashed or hung; see {node}/logs/partition.1.log",
-    "READ_BACK": "the firmware could not read back a write, and the write was rejected",
-    "FAULTY": "the image has failed a self-test or read-back on this node",
-    "CHANGED": "the installed code has changed since the pool started",
-    "TIMED_OUT": "its self-test or start did not finish in time; the machine may be too slow",
-    "UNREADABLE": "the firmware cannot read a stored record",
+_FAILURES: Final[dict[str, str]] = {
+    FirmwareFailure.NO_REPOSITORY: "the pool has no firmware repository",
+    FirmwareFailure.NOT_PUBLISHED: "{firmware} is not published",
+    FirmwareFailure.EXPIRED: "the signatures of the firmware repository have expired",
+    FirmwareFailure.NOT_VERIFIED: (
+        "the repository or the image failed verification; see {node}/logs/partition.log"
+    ),
+    FirmwareFailure.BELOW_FLOOR: "its security version is below the pool's minimum",
+    FirmwareFailure.OLDER: (
+        "it is older than the running version, and the other two partitions do not both run it"
+    ),
+    FirmwareFailure.SELF_TEST: (
+        "the image failed its self-test; {node}/firmware/self-test.txt lists the failures"
+    ),
+    FirmwareFailure.CRASHED: "the image crashed or hung; see {node}/logs/partition.1.log",
+    FirmwareFailure.READ_BACK: "the firmware could not read back a write, and the write was rejected",
+    FirmwareFailure.FAULTY: "the image has failed a self-test or read-back on this node",
+    FirmwareFailure.CHANGED: "the installed code has changed since the pool started",
+    FirmwareFailure.TIMED_OUT: "its self-test or start did not finish in time; the machine may be too slow",
+    FirmwareFailure.UNREADABLE: "the firmware cannot read a stored record",
 }
-_FAULTS: Final = frozenset({"SELF_TEST", "READ_BACK", "CHANGED", "TIMED_OUT", "UNREADABLE"})
+_FAULTS: Final = frozenset(
+    {
+        FirmwareFailure.SELF_TEST,
+        FirmwareFailure.READ_BACK,
+        FirmwareFailure.CHANGED,
+        FirmwareFailure.TIMED_OUT,
+        FirmwareFailure.UNREADABLE,
+    }
+)
 """The failures for which a partition quarantines itself."""
-_RUNNING_FAULTS: Final = frozenset({"READ_BACK", "UNREADABLE"})
+_RUNNING_FAULTS: Final = frozenset({FirmwareFailure.READ_BACK, FirmwareFailure.UNREADABLE})
 """The failures that are always about the running image. The partition may still serve."""
-_START_FAULTS: Final = frozenset({"SELF_TEST", "CRASHED", "FAULTY"})
+_START_FAULTS: Final = frozenset({FirmwareFailure.SELF_TEST, FirmwareFailure.CRASHED, FirmwareFailure.FAULTY})
 """The failures for which a node falls back from an image, except a timeout, which a slow machine causes."""
 
 _MEMBER_PROBLEMS: Final = {
@@ -142,6 +159,27 @@ class Idle:
 
 
 Decision = Act | Wait | Halt | Done | Withdraw | Idle
+
+
+@dataclass(frozen=True, slots=True)
+class StallClock:
+    """Keeps time in which a goal could not progress from counting as a stall.
+
+    That is time in which the controller did not run. For an automatic repair, it is also time in which no
+    partition serves. An operator's goal does halt then, because a command may be waiting for its result.
+    """
+
+    last_round_ms: int | None = None
+    restarted_ms: int = 0
+
+    def after_round(self, snapshot: PoolSnapshot, work: Work, now_ms: int) -> StallClock:
+        was_off = self.last_round_ms is None or abs(now_ms - self.last_round_ms) > _ROUND_MS_MAX
+        if was_off or (work.repair and not snapshot.serving_count):
+            return StallClock(now_ms, now_ms)
+        return StallClock(now_ms, min(self.restarted_ms, now_ms))
+
+    def applied_to(self, work: Work) -> Work:
+        return replace(work, progress_ms=max(work.progress_ms, self.restarted_ms))
 
 
 def plan(snapshot: PoolSnapshot, work: Work, now_ms: int) -> Decision:
@@ -202,7 +240,11 @@ def _awaits_fix(view: PartitionView, goal: RollOut) -> bool:
 
 
 def has_unreadable_record(view: PartitionView) -> bool:
-    return view.responding and view.status is not None and view.status.firmware_failure == "UNREADABLE"
+    return (
+        view.responding
+        and view.status is not None
+        and view.status.firmware_failure == FirmwareFailure.UNREADABLE
+    )
 
 
 def firmware_fault(view: PartitionView) -> str:
@@ -255,7 +297,9 @@ def blocking_failure(goal: RollOut, snapshot: PoolSnapshot, work: Work) -> Faile
         return None
     for image in (*work.failed_images, *new_failures(snapshot, work)):
         # A crash can have another cause, which a successful retry on the same partition shows.
-        is_refuted = image.failure == "CRASHED" and is_updated(snapshot.view(image.partition), goal)
+        is_refuted = image.failure == FirmwareFailure.CRASHED and is_updated(
+            snapshot.view(image.partition), goal
+        )
         if image.version == goal.version and image.partition != pending[0] and not is_refuted:
             return image
     return None
@@ -270,7 +314,7 @@ def _check_faults(goal: RollOut, snapshot: PoolSnapshot, work: Work) -> Halt | N
         if is_updated(view, goal) and (view.state_name == State.QUARANTINED or firmware_fault(view)):
             return Halt(firmware_fault(view) or f"partition {view.index} is quarantined with {name}")
     if image := blocking_failure(goal, snapshot, work):
-        why = _FAILURES.get(image.failure, _FAILURES["FAULTY"])
+        why = _FAILURES.get(image.failure, _FAILURES[FirmwareFailure.FAULTY])
         why = why.format(node=f"nodes/{image.partition}", firmware=name)
         return Halt(f"{name} has failed on partition {image.partition}: {why}")
     return None
@@ -419,9 +463,9 @@ def _plan_repair(goal: Replacement, snapshot: PoolSnapshot, work: Work, now_ms: 
         if isinstance(decision, Done) and snapshot.condition(view.index) is not Condition.HEALTHY:
             return _wait(f"the new etcd member of node {view.index} does not work yet", work, now_ms)
         return decision
-    if obstacle := healing.obstacle(snapshot, view, work):
+    if obstacle := repair_rule.obstacle(snapshot, view, work):
         return _withdraw(view, obstacle.reason, work, now_ms)
-    if reason := healing.reason_to_halt(goal, work, now_ms):
+    if reason := repair_rule.reason_to_halt(goal, work, now_ms):
         return Halt(reason)
     if view.serving:  # through another node's etcd member
         return _attempt(Verb.DRAIN, view, work, now_ms)
@@ -438,14 +482,14 @@ def _withdraw(view: PartitionView, reason: str, work: Work, now_ms: int) -> Deci
     if view.state_name == State.DRAINED:
         return _attempt(Verb.RESUME, view, work, now_ms)
     if _sent(Verb.DRAIN, view, work) and not view.serving:
-        return _wait(f"partition {view.index} was drained, and is now {view.condition}", work, now_ms)
+        return _wait(f"partition {view.index} was drained, and is now {view.description}", work, now_ms)
     return Withdraw(reason)
 
 
 def _while_repair_is_halted(goal: Replacement, snapshot: PoolSnapshot, work: Work, now_ms: int) -> Decision:
     """Keep the partition in service if possible. A goal that is no longer needed must not block repairs."""
     view = snapshot.view(goal.partition)
-    if healing.is_healthy(snapshot, view):
+    if repair_rule.is_healthy(snapshot, view):
         return Done() if is_admitted(view, goal) else Withdraw(f"node {view.index} is healthy again")
     is_own_drain = view.state_name == State.DRAINED and view.index not in work.drained
     if is_own_drain and work.halted_by is Issuer.CONTROLLER:
@@ -466,7 +510,7 @@ def _plan_replacement(goal: Replacement, snapshot: PoolSnapshot, work: Work, now
         return Halt(f"partition {dead.index} is serving: there is nothing to replace")
     sent = [attempt for attempt in work.attempts if attempt.verb is Verb.HEAL]
     if is_admitted(dead, goal) or (sent and sent[-1].code == OK):
-        reason = f"a new partition {dead.index} was admitted and does not serve yet: {dead.condition}"
+        reason = f"a new partition {dead.index} was admitted and does not serve yet: {dead.description}"
         return _wait(reason, work, now_ms)
     helpers = [view.index for view in snapshot.partitions if view.serving and view.index != dead.index]
     if blocker := capacity_blocker(snapshot, dead.index) or _member_blocker(snapshot, dead.index, sent):
@@ -552,7 +596,7 @@ def _restart_was_requested(view: PartitionView, work: Work) -> bool:
 def _rollback_reason(view: PartitionView, goal: RollOut) -> str:
     runs = view.status.firmware_version if view.status else 0
     if goal.rollback and not goal.version:
-        return f"partition {view.index} keeps {firmware_name(runs)}: {_FAILURES['CHANGED']}"
+        return f"partition {view.index} keeps {firmware_name(runs)}: {_FAILURES[FirmwareFailure.CHANGED]}"
     why = _explain_failure(view, goal.version, "see {node}/logs/partition.1.log or an older log there")
     return (
         f"partition {view.index} failed to start {firmware_name(goal.version)} and rolled back to "
@@ -590,7 +634,7 @@ def capacity_blocker(snapshot: PoolSnapshot, index: int) -> str:
     if others_serving(snapshot, index) >= SERVING_MIN:
         return ""
     away = ", ".join(
-        f"partition {view.index} is {view.condition}"
+        f"partition {view.index} is {view.description}"
         for view in snapshot.partitions
         if view.index != index and not view.serving
     )
@@ -604,7 +648,7 @@ def _wait_for_obstacle(snapshot: PoolSnapshot, target: PartitionView, work: Work
             f"partition {target.index} cannot be drained while {capacity_blocker(snapshot, target.index)}"
         )
         return _wait(reason, work, now_ms)
-    halted = f"partition {target.index} does not serve: {target.condition}"
+    halted = f"partition {target.index} does not serve: {target.description}"
     if _restart_was_requested(target, work):
         # The restart was intentional, so do not report a problem until the timeout.
         waits = f"waiting for partition {target.index} to serve again after its restart"

@@ -5,12 +5,12 @@ This module does no I/O.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from fabric_controller import canary, healing
+from fabric_controller import canary, repair_rule
 from fabric_controller.forecast import format_command
-from fabric_controller.observe import Condition, PartitionView, PoolSnapshot, State
+from fabric_controller.observe import Condition, FirmwareFailure, PartitionView, PoolSnapshot, State
 from fabric_controller.planner import (
     SERVING_MIN,
     Act,
@@ -27,21 +27,22 @@ from fabric_controller.planner import (
     is_finished,
     plan,
 )
+from fabric_controller.repair_rule import Healing, Verdict
 from fabric_controller.work import Goal, Replacement, RollOut, Work
 
 _RECOVER: Final = ["if the patch does not help, recover the pool from a backup", "mhsm help recovery"]
-_REMEDIES: Final[dict[str, Sequence[str]]] = {
-    "NO_REPOSITORY": ["mhsm firmware release"],
-    "NOT_PUBLISHED": ["mhsm firmware list", *canary.RELEASE_STEPS],
-    "EXPIRED": [
+_REMEDIES: Final[dict[FirmwareFailure, Sequence[str]]] = {
+    FirmwareFailure.NO_REPOSITORY: ["mhsm firmware release"],
+    FirmwareFailure.NOT_PUBLISHED: ["mhsm firmware list", *canary.RELEASE_STEPS],
+    FirmwareFailure.EXPIRED: [
         "if the root of your own repository has expired, first run mhsm firmware renew-root",
         "mhsm firmware renew",
         "mhsm-fabric resume",
     ],
-    "OLDER": canary.RELEASE_STEPS,
-    "SELF_TEST": canary.PATCH.steps,
-    "FAULTY": canary.PATCH.steps,
-    "TIMED_OUT": [*canary.EXTEND_LIMITS.steps, "mhsm-fabric resume"],
+    FirmwareFailure.OLDER: canary.RELEASE_STEPS,
+    FirmwareFailure.SELF_TEST: canary.PATCH.steps,
+    FirmwareFailure.FAULTY: canary.PATCH.steps,
+    FirmwareFailure.TIMED_OUT: [*canary.EXTEND_LIMITS.steps, "mhsm-fabric resume"],
 }
 """The next steps after the firmware failures that resuming the patch cannot overcome by itself."""
 
@@ -105,8 +106,16 @@ def work_document(snapshot: PoolSnapshot, work: Work, now_ms: int) -> dict[str, 
     }
 
 
-def healing_document(snapshot: PoolSnapshot, work: Work) -> dict[str, str]:
-    verdict = healing.assess(snapshot, work)
+def auto_heal_document(
+    snapshot: PoolSnapshot, work: Work, obstacles: Mapping[int, str], *, controller_is_alive: bool
+) -> dict[str, str]:
+    """``obstacles`` is the result of :func:`fabric_controller.local_obstacles.read`."""
+    verdict = repair_rule.assess(snapshot, work)
+    if not controller_is_alive:
+        verdict = Verdict(Healing.CONTROLLER_SILENT, "the controller is not running or is hung")
+    elif obstacles and verdict.state in {Healing.READY, Healing.NEEDS_OPERATOR}:
+        reasons = (f"node {node} cannot be replaced: {message}" for node, message in obstacles.items())
+        verdict = Verdict(Healing.NEEDS_OPERATOR, "; ".join(reasons))
     return {"state": verdict.state, "reason": verdict.reason}
 
 
@@ -151,7 +160,7 @@ def half_replaced(view: PartitionView, work: Work) -> bool:
 def state_cell(view: PartitionView, snapshot: PoolSnapshot, work: Work) -> str:
     """Return a partition's state for the status table, including who drained it if that is known."""
     if view.state_name not in {State.DRAINED, State.REPLACED}:
-        return view.condition
+        return view.description
     if half_replaced(view, work):
         return "DRAINED (half replaced)"
     if view.index in work.drained:
@@ -281,7 +290,7 @@ def halt_hints(snapshot: PoolSnapshot, work: Work) -> list[str]:
     if isinstance(work.goal, RollOut) and work.goal.version and not work.goal.rollback:
         lines.append(mixed_firmware(snapshot))
         if image := blocking_failure(work.goal, snapshot, work):
-            if image.failure == "CRASHED":
+            if image.failure == FirmwareFailure.CRASHED:
                 retry = f"mhsm-fabric patch {image.version} --partition {image.partition}"
                 lines += ["if the crash had another cause, try that partition again", retry]
             return [*filter(None, lines), *canary.PATCH.steps, "mhsm-fabric halt --abandon"]

@@ -16,7 +16,7 @@ from hsm_pool.common.process import open_files
 from hsm_pool.common.settings import NodeSettings, PartitionSettings
 from hsm_pool.node.etcd import store_member
 from hsm_pool.node.forking import idle_forks
-from hsm_pool.node.node_agent import agent
+from hsm_pool.node.node_agent import agent, repair_obstacles
 from hsm_pool.node.process_control import processes
 from hsm_pool.node.process_control.ownership import NodeUsers
 from hsm_pool.partition.sandbox import confinement, hardening, system_calls
@@ -53,6 +53,7 @@ def main() -> int:
         other_members,
         idle_fork,
         partition.node_endpoint,
+        repair_obstacles.identity_files(settings, partition),
     )
     return 0
 

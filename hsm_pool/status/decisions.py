@@ -47,7 +47,7 @@ def _stopped_nodes(observed: Observations, step: Step) -> set[int]:
     match step.command:
         case ("mhsm", "down"):
             return {row.index for row in observed.rows if observed.machine_of(row.index) == step.machine}
-        case ("mhsm-fabric", "drain" | "replace", node, *_):
+        case ("mhsm-fabric", "drain" | "replace", node, *_) | ("mhsm", "kill", node, "--what", "agent"):
             return {int(node)}
         case ("mhsm-fabric", "rollback"):
             versions = observed.files.firmware.versions

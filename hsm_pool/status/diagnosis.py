@@ -17,11 +17,11 @@ from typing import Final
 
 from hsm_pool.common.network.probes import ConnectionFault
 from hsm_pool.status import decisions
-from hsm_pool.status.checks import content, disks, healing, holds, nodes, partitions, regions
+from hsm_pool.status.checks import auto_heal, content, disks, holds, nodes, partitions, regions
 from hsm_pool.status.findings import Code, Effect, Finding, Manual, Step, steps_of, words
 from hsm_pool.status.observations import Observations
 
-_CHECKS: Final = (*nodes.CHECKS, *disks.CHECKS, *partitions.CHECKS, *healing.CHECKS, *content.CHECKS)
+_CHECKS: Final = (*nodes.CHECKS, *disks.CHECKS, *partitions.CHECKS, *auto_heal.CHECKS, *content.CHECKS)
 _MAY_HIDE_DATA: Final = frozenset({Code.PROCESS_PAUSED, Code.PARTITION_UNREACHABLE, Code.PORT_UNREACHABLE})
 _WAIT: Final = (
     Step(words("mhsm status --watch"), "to see whether the pool recovers by itself:", manual=Manual.WAIT),
@@ -54,7 +54,8 @@ def diagnose(observed: Observations) -> list[Finding]:
     findings = list(regions.check(observed.regions, observed.node_effect))
     if "STOPPED" not in observed.states:
         findings += [finding for check in _CHECKS for finding in check(observed)]
-    if overriding := [*holds.check(observed), *healing.in_progress(observed)]:
+        findings = disks.with_unexplained_failures(observed, findings)
+    if overriding := [*holds.check(observed), *auto_heal.in_progress(observed)]:
         findings = overriding + [
             each if each.code is Code.LOCKED else replace(each, steps=()) for each in findings
         ]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass
 from enum import StrEnum
 from typing import Final
 
@@ -24,6 +24,7 @@ class Code(StrEnum):
     CLOCK_SKEW = "CLOCK_SKEW"
     CLOCK_UNCONFIRMED = "CLOCK_UNCONFIRMED"
     AUDIT_UNWRITABLE = "AUDIT_UNWRITABLE"
+    REPAIR_BLOCKED = "REPAIR_BLOCKED"
     # The store.
     MEMBER_DOWN = "MEMBER_DOWN"
     STORE_CORRUPT = "STORE_CORRUPT"
@@ -42,6 +43,7 @@ class Code(StrEnum):
     DISK_LOST = "DISK_LOST"
     CANNOT_REPLACE = "CANNOT_REPLACE"
     NOT_SERVING = "NOT_SERVING"
+    GOAL_HALTED = "GOAL_HALTED"
     # The pool's content.
     CEREMONY_IN_PROGRESS = "CEREMONY_IN_PROGRESS"
     RESTORE_IN_PROGRESS = "RESTORE_IN_PROGRESS"
@@ -93,7 +95,11 @@ class Step:
     text: str = ""
     machine: int | None = None
     """Which of three machines must run the command, with its own data directory; None for the operator's."""
-    manual: Manual | None = None
+    _: KW_ONLY
+    manual: Manual | None
+    """None only if a script can safely run the command as it is. There is no default, so that each step's
+    author has to decide.
+    """
     discards_data: bool = False
 
 

@@ -13,7 +13,7 @@ from hsm_pool.client.connection import Connection
 from hsm_pool.client.pool import Pool
 from hsm_pool.common import held_faults
 from hsm_pool.data_directory import pool_files
-from hsm_pool.node.files import damage
+from hsm_pool.node.files import damage, unusable
 from hsm_pool.node.process_control import partition_states, process_facts
 from hsm_pool.status import ceremonies, diagnosis, firmware, process_failures, redundancy, restores
 from hsm_pool.status.findings import Finding
@@ -74,9 +74,10 @@ def read_files(connection: Connection) -> Files:
     directory = Path(connection.data_directory)
     # The certificates for Azure's host names are issued at every start, so they never expire before these.
     servers = map(near_expiry, directory.glob("nodes/?/pki/client.crt"))
+    damaged = damage.find_in_all_pools(directory)
     return Files(
         directory,
-        [*damage.find_in_all_pools(directory), *damage.find_invalid_policies(directory)],
+        [*damaged, *unusable.find(directory, damaged)],
         firmware.read(directory),
         near_expiry(Path(connection.client_ca_file)),
         min(filter(None, servers), default=None),

@@ -10,7 +10,7 @@ from pathlib import Path
 from hsm_pool.client.connection import Connection
 from hsm_pool.common.files.regular_files import open_own_file
 from hsm_pool.common.printable import is_printable
-from hsm_pool.node.files import damage
+from hsm_pool.node.files import damage, unusable
 
 FAILURES_SHOWN = 2
 """How often in a row a process must exit before the status reports it. One exit may be a deliberate kill."""
@@ -62,6 +62,7 @@ def cloud_failures(connection: Connection, failures_min: int = _FAILURES_MIN) ->
 
 def _damage(directory: Path, prefix: str) -> str:
     found = damage.find_in_all_pools(directory)
+    found += unusable.find(directory, found)
     return damage.describe([each for each in found if each.path.is_relative_to(directory / prefix)])
 
 

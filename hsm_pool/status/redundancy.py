@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any, Final, Literal
@@ -12,7 +12,7 @@ from hsm_pool.client import calls
 from hsm_pool.client.connection import Connection
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.health.member_health import MemberHealth
-from hsm_pool.common.health.node_condition import NodeCondition
+from hsm_pool.common.health.node_condition import NodeCondition, Obstacle
 from hsm_pool.common.network.probes import ConnectionFault
 from hsm_pool.errors import MHSMError
 from hsm_pool.status import reachability, waiting_member
@@ -40,7 +40,9 @@ HEALING_STATES: Final = {
     "NO_REPORT": f"{_NO_REPAIR} the node's agent has not reported a cause: its machine may be off, "
     "or a hang may be less than a minute old",
     "NOT_CURABLE": f"{_NO_REPAIR} nothing shows yet that a replacement would help",
-    "NEEDS_OPERATOR": f"{_NO_REPAIR} of signs of tampering, a rollback or faulty firmware, or a full disk",
+    "NEEDS_OPERATOR": f"{_NO_REPAIR} of signs of tampering, a rollback or faulty firmware, "
+    "or because a node's agent could not finish it",
+    "CONTROLLER_SILENT": f"{_NO_REPAIR} the controller is stopped or hung",
 }
 """The text for each mhsm.enclave.v1.HealingState."""
 _Reports = Mapping[int, HealthReport]
@@ -76,9 +78,15 @@ class Redundancy:
     waiting_member: int | None = None
     """This machine's index, if its etcd member waits for another machine's partition."""
     auto_heal: str | None = None
-    """A key of HEALING_STATES, or None if automatic healing is off or the controller is silent."""
+    """A key of HEALING_STATES, or None if automatic healing is off or no partition has heard of it."""
     node_conditions: Mapping[int, NodeCondition] = field(default_factory=dict)
     """Omits the nodes whose agents have not reported."""
+    repair_obstacles: Mapping[int, Obstacle] = field(default_factory=dict)
+    stranded_members: Collection[int] = ()
+    """The nodes whose etcd member has not worked for a minute."""
+    goal_halted: bool = False
+    """Whether an operator's goal has halted while automatic healing is on."""
+    lost_audit_logs: Collection[int] = ()
 
     def lines(self) -> Iterator[str]:
         if self.summary:
@@ -136,13 +144,30 @@ def assess(connection: Connection, rows: list[PartitionStatus], reports: _Report
         for index, number in enumerate(report.node_conditions)
         if number
     }
-    healing = _healing_state(reports)
+    obstacles = {
+        each.node: Obstacle(each.kind, each.message)
+        for report in reports.values()
+        for each in report.repair_obstacles
+    }
+    auto_heal = _auto_heal_state(reports)
+    if auto_heal == "READY" and obstacles:  # a partition does not know those of its own node
+        auto_heal = "NEEDS_OPERATOR"
     return Redundancy(
-        tolerance, summary, members, problems, is_external, auto_heal=healing, node_conditions=conditions
+        tolerance,
+        summary,
+        members,
+        problems,
+        is_external,
+        auto_heal=auto_heal,
+        node_conditions=conditions,
+        repair_obstacles=dict(sorted(obstacles.items())),
+        stranded_members={node for report in reports.values() for node in report.stranded_members},
+        goal_halted=any(report.goal_halted for report in reports.values()),
+        lost_audit_logs={index for index, report in reports.items() if report.audit_log_lost},
     )
 
 
-def _healing_state(reports: _Reports) -> str | None:
+def _auto_heal_state(reports: _Reports) -> str | None:
     """Return what the controller said last. It may have lost contact with some partitions."""
     names = {enclave_pb2.HealingState.Value(f"HEALING_STATE_{name}"): name for name in HEALING_STATES}
     by_age = sorted(reports.values(), key=lambda report: report.controller_silent_seconds)

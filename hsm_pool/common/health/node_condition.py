@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from enum import IntEnum
+from enum import IntEnum, StrEnum
+from typing import Final, NamedTuple
+
+OBSTACLE_LENGTH_MAX: Final = 300
 
 
 class NodeCondition(IntEnum):
@@ -33,3 +36,24 @@ class LocalState(IntEnum):
     @classmethod
     def _missing_(cls, _value: object) -> LocalState:
         return cls.UNVERIFIED  # from later firmware
+
+
+class ObstacleKind(StrEnum):
+    NO_SPACE = "NO_SPACE"
+    MOUNT_POINT = "MOUNT_POINT"
+    NOT_WRITABLE = "NOT_WRITABLE"
+    FILE_MISSING = "FILE_MISSING"
+    AGENT_OUTDATED = "AGENT_OUTDATED"
+
+
+class Obstacle(NamedTuple):
+    """Why a node's agent could not finish a replacement. It never reaches the fabric controller."""
+
+    kind: str
+    """An ObstacleKind, unless the agent is of a later release."""
+    message: str
+
+
+class NodeReport(NamedTuple):
+    condition: NodeCondition = NodeCondition.UNKNOWN
+    obstacle: Obstacle | None = None

@@ -151,6 +151,10 @@ class MemberLog:
             return isinstance(error, FileNotFoundError)
         return False
 
+    def database_bytes(self) -> int:
+        """Return the size of the database beside the log. Raise OSError."""
+        return self._run((self._directory / "member" / "snap" / "db").stat).st_size
+
     def remove_old_repair_copies(self) -> None:
         """Delete all but the newest of the copies that etcd leaves when it repairs a torn segment."""
         self._run(lambda: _remove_old_repair_copies(self._directory))

@@ -150,6 +150,10 @@ class StoreDisk:
             with suppress(OSError):  # a full disk must not stop the node
                 self.apply(disk_rule.LogGrew(disk.admission, mark))
 
+    def database_bytes(self) -> int:
+        """Return the size of the member's database, or 0 for an external cluster. Raise OSError."""
+        return self._member_log.database_bytes() if self._member_log else 0
+
     def observe_peers(self, sent: Mapping[int, DiskReport], views: Mapping[int, PeerView]) -> None:
         """Process one round of reports. ``views`` omits the partitions that did not respond."""
         with self._lock:

@@ -41,8 +41,10 @@ class Damage(NamedTuple):
     recovery: Recovery
     """REQUIRED instead of the kind's if this directory lacks what is needed to reissue the file."""
     error: str = ""
-    """Why a file that users edit is invalid."""
+    """Why the file's content is invalid."""
     stops_other_nodes: bool = False
+    is_edited: bool = True
+    """Whether a user can correct the ``error``."""
 
     @property
     def path(self) -> Path:
@@ -72,7 +74,7 @@ class Damage(NamedTuple):
         if self.is_reissued:
             return "restart the pool to reissue the file"
         restore = "restore the file from a copy, with its owner and mode (cp -a)"
-        if self.error:
+        if self.error and self.is_edited:
             return f"correct the error, or {restore}"
         if self.kind.otherwise and not self.kind.loss:
             return f"{restore}; without a copy, {self.kind.otherwise}"

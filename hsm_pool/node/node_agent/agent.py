@@ -18,6 +18,7 @@ from pathlib import Path
 
 from hsm_pool.common import logs
 from hsm_pool.common.files.atomic_write import write_atomically
+from hsm_pool.common.health.node_condition import Obstacle
 from hsm_pool.common.held_faults import must_stay_dead
 from hsm_pool.common.process import interpreter, process_environment
 from hsm_pool.common.settings import REST_SOCKET, NodeSettings, StoreMemberSettings
@@ -31,6 +32,7 @@ from hsm_pool.node.node_agent.disk_watch import DiskWatch, query_membership
 from hsm_pool.node.node_agent.exit_notice import ExitNotices, incarnation, partition_is_dead
 from hsm_pool.node.node_agent.partition_admission import AdmissionWatch
 from hsm_pool.node.node_agent.renewal import RestartPolicy
+from hsm_pool.node.node_agent.repair_obstacles import ObstacleCheck
 from hsm_pool.node.process_control import ownership
 from hsm_pool.node.process_control.ownership import NodeUsers
 from hsm_pool.node.process_control.processes import Child, SignalPipe, next_wait_seconds
@@ -115,6 +117,7 @@ def run(
     other_members: Sequence[str] = (),
     idle_fork: IdleFork | None = None,
     own_endpoint: str = "",
+    needed_files: Sequence[str] = (),
 ) -> None:
     """Start and supervise the node's partition and etcd member. Call this from the main thread.
 
@@ -124,6 +127,7 @@ def run(
     has the files that this process's Landlock rules refer to, and is None if it is not confined.
     ``other_members`` has the client endpoints of the other nodes' etcd members. ``idle_fork`` is for the
     partition's first start. ``own_endpoint`` is where the partition listens for node agents.
+    ``needed_files`` must exist before a replacement may begin.
     """
     restart = RestartPolicy(settings, held)
     signals = SignalPipe()
@@ -160,7 +164,9 @@ def run(
     disk = StoreDisk(settings, admitted.number, users.store_member if users else None)
     version = INSTALLED
     query = partial(query_membership, settings.store_member, other_members, member_runs_as)
-    conditions = ConditionWatch(settings, own_endpoint, disk)
+    obstacles = ObstacleCheck(settings, needed_files, held, other_members, member_runs_as)
+    conditions = ConditionWatch(settings, own_endpoint, disk, obstacles)
+    reported_obstacle = None
     watch = AdmissionWatch(
         settings,
         admitted.number,
@@ -206,8 +212,10 @@ def run(
                     child.start()
                 else:
                     _start_store(settings, child, disk, users)
-            if changed:
-                _report(settings, partition, member, disk)
+            obstacle = conditions.current().obstacle
+            if changed or obstacle != reported_obstacle:
+                reported_obstacle = obstacle
+                _report(settings, partition, member, disk, obstacle)
                 conditions.update(partition, member)
             longest = _JOINING_SECONDS if disk.creating_log else _LOOP_SECONDS
             selector.select(next_wait_seconds(children, restart.wait_seconds(partition, longest)))
@@ -323,7 +331,9 @@ def _prepare_partition(settings: NodeSettings, users: NodeUsers | None) -> None:
     ownership.create_if_missing(node_directory(settings), 0o2770 if users else 0o700, user)
 
 
-def _report(settings: NodeSettings, partition: Child, member: Child | None, disk: StoreDisk) -> None:
+def _report(
+    settings: NodeSettings, partition: Child, member: Child | None, disk: StoreDisk, obstacle: Obstacle | None
+) -> None:
     event = {
         "event": "processes",
         "index": settings.index,
@@ -337,5 +347,6 @@ def _report(settings: NodeSettings, partition: Child, member: Child | None, disk
             "store_member": member.failures if member else 0,
         },
         "store_disk_lost": disk.current.is_lost,
+        "repair_obstacle": obstacle.message if obstacle else "",
     }
     print(json.dumps(event), flush=True)

@@ -17,6 +17,8 @@ HANG_SECONDS: Final = 60.0 * process_environment.timeout_factor()
 """How long a process must be silent before it counts as hung."""
 _CHECK_SECONDS_MAX: Final = 10.0
 """The most that one check adds to a silence. A longer gap means that the agent itself did not run."""
+EVIDENCE_SECONDS: Final = HANG_SECONDS / 2
+"""How long the result of a check counts. The checks of a working agent are at most 20 s apart."""
 
 
 class Silence(NamedTuple):
@@ -53,7 +55,9 @@ def observe(silence: Silence, probe: Probe, elapsed_seconds: float) -> Silence:
     stands_still = probe.cpu_time_ns is not None and probe.cpu_time_ns == silence.cpu_time_ns
     has_stalled = silence.has_responded and probe.is_reachable
     seconds = 0.0
-    if not probe.responds and (stands_still or has_stalled):
+    # Whatever has stopped the agent for so long, such as a stalled disk, may have stopped the process too.
+    is_observed = elapsed_seconds < EVIDENCE_SECONDS
+    if is_observed and not probe.responds and (stands_still or has_stalled):
         seconds = silence.seconds + min(elapsed_seconds, _CHECK_SECONDS_MAX)
     return Silence(probe.process_id, silence.has_responded or probe.responds, seconds, probe.cpu_time_ns)
 
@@ -68,8 +72,8 @@ class Facts(NamedTuple):
     member_hangs: bool = False
     partition_hangs: bool = False
     is_held: bool = False
-    has_space: bool = True
-    """Whether the disk has room for a new etcd member beside the old one."""
+    can_be_replaced: bool = True
+    """Whether the agent could finish a replacement."""
 
 
 def condition_of(facts: Facts) -> NodeCondition:
@@ -77,14 +81,14 @@ def condition_of(facts: Facts) -> NodeCondition:
         return NodeCondition.FAULT_HELD
     if facts.local_state is LocalState.SUSPECT or facts.disk.is_older_copy:
         return NodeCondition.NEEDS_OPERATOR
-    if curable := _curable(facts):
-        return curable if facts.has_space else NodeCondition.NEEDS_OPERATOR
+    if curable := curable_condition(facts):
+        return curable if facts.can_be_replaced else NodeCondition.NEEDS_OPERATOR
     if facts.disk.is_lost or facts.member_works is False:
         return NodeCondition.MEMBER_DOWN
     return NodeCondition.HEALTHY if facts.member_works else NodeCondition.UNKNOWN
 
 
-def _curable(facts: Facts) -> NodeCondition | None:
+def curable_condition(facts: Facts) -> NodeCondition | None:
     if facts.local_state is LocalState.LOST:
         return NodeCondition.DATA_LOST
     if facts.partition_hangs:

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import shutil
 import threading
 import time
-from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -13,12 +11,13 @@ import grpc
 
 from hsm_pool.common import held_faults, logs
 from hsm_pool.common.health.member_health import MemberHealth
-from hsm_pool.common.health.node_condition import LocalState, NodeCondition
+from hsm_pool.common.health.node_condition import LocalState, NodeCondition, NodeReport
 from hsm_pool.common.network import inner_channels
 from hsm_pool.common.settings import NodeSettings
 from hsm_pool.node.etcd.store_disk import StoreDisk
 from hsm_pool.node.node_agent import condition_rule, file_check
 from hsm_pool.node.node_agent.condition_rule import Facts, Probe, Silence
+from hsm_pool.node.node_agent.repair_obstacles import ObstacleCheck
 from hsm_pool.node.process_control import processes
 from mhsm.node.v1 import node_pb2, node_pb2_grpc
 
@@ -32,8 +31,6 @@ _FAILURES_MIN: Final = 3
 """How often in a row a process must fail before its files are checked."""
 _FILE_CHECK_INTERVAL_SECONDS: Final = 15.0
 _FILE_CHECK_SECONDS: Final = 60.0
-_NEW_MEMBER_BYTES: Final = 144 * 1024 * 1024
-"""etcd preallocates two log segments of 64 MB."""
 _OPTIONS: Final = (
     ("grpc.initial_reconnect_backoff_ms", 200),
     ("grpc.max_reconnect_backoff_ms", 1_000),
@@ -80,8 +77,12 @@ class _Files:
 class ConditionWatch:
     """Runs a thread that checks the node. ``endpoint`` is the own partition's node port."""
 
-    def __init__(self, settings: NodeSettings, endpoint: str, disk: StoreDisk) -> None:
-        self._condition = NodeCondition.UNKNOWN
+    def __init__(
+        self, settings: NodeSettings, endpoint: str, disk: StoreDisk, obstacles: ObstacleCheck
+    ) -> None:
+        self._latest = (time.monotonic(), NodeReport())
+        """When the last complete check began, and its result."""
+        self._obstacles = obstacles
         self._settings = settings
         self._endpoint = endpoint
         self._disk = disk
@@ -101,8 +102,12 @@ class ConditionWatch:
         # It is never joined: a check of the files can take a minute, and changes nothing.
         threading.Thread(target=self._run, name="condition", daemon=True).start()
 
-    def current(self) -> NodeCondition:
-        return NodeCondition.UNKNOWN if self._stopping.is_set() else self._condition
+    def current(self) -> NodeReport:
+        """Return an empty report if the last check is old, because the thread is blocked or has died."""
+        began_at, report = self._latest
+        if self._stopping.is_set() or time.monotonic() - began_at > condition_rule.EVIDENCE_SECONDS:
+            return NodeReport()
+        return report
 
     def update(self, partition: processes.Child, member: processes.Child | None) -> None:
         """Call this from the agent's loop after a child or the disk has changed."""
@@ -118,14 +123,33 @@ class ConditionWatch:
     def _run(self) -> None:
         while not self._stopping.is_set():
             self._changed.clear()
-            facts = self._collect()
-            condition = condition_rule.condition_of(facts)
-            if condition is not self._condition and condition in _LOGGED:
-                _log.warning("this node needs a repair", reason=condition.name)
-            self._condition = condition
+            try:
+                is_healthy = self._check()
+            except Exception as error:  # noqa: BLE001 - without this thread, no repair would ever start
+                self._latest = (time.monotonic(), NodeReport())
+                _log.error("cannot check the node", **logs.error_fields(error))
+                self._stopping.wait(_HEALTHY_ROUND_SECONDS)
+                continue
             self._stopping.wait(_ROUND_SECONDS)
-            if condition is NodeCondition.HEALTHY and facts.local_state is LocalState.VERIFIED:
+            if is_healthy:
                 self._changed.wait(_HEALTHY_ROUND_SECONDS - _ROUND_SECONDS)
+
+    def _check(self) -> bool:
+        """Publish a new report, and return whether the node is healthy and its partition verified."""
+        began_at = time.monotonic()
+        facts = self._collect()
+        if condition_rule.curable_condition(facts):
+            self._obstacles.query_database()
+        obstacle = self._obstacles.find()
+        condition = condition_rule.condition_of(facts._replace(can_be_replaced=obstacle is None))
+        _, before = self._latest
+        self._latest = (began_at, NodeReport(condition, obstacle))
+        if condition is not before.condition:
+            if condition in _LOGGED:
+                _log.warning("this node needs a repair", reason=condition.name)
+            elif condition is NodeCondition.NEEDS_OPERATOR and obstacle:
+                _log.warning("this node cannot be replaced", reason=obstacle.message)
+        return condition is NodeCondition.HEALTHY and facts.local_state is LocalState.VERIFIED
 
     def _collect(self) -> Facts:
         partition, member = self._processes
@@ -143,7 +167,10 @@ class ConditionWatch:
                 member_works = member_health == MemberHealth.HEALTHY
             else:
                 member_works = None
-            member_is_damaged = not member_works and self._member_files.are_damaged(member)
+            if member_works:
+                member_is_damaged = not self._note_database()
+            else:
+                member_is_damaged = self._member_files.are_damaged(member)
         return Facts(
             self._disk.current,
             self._local_state(partition, own),
@@ -152,8 +179,15 @@ class ConditionWatch:
             member_hangs=self._member.is_hang,
             partition_hangs=self._partition.is_hang,
             is_held=is_held,
-            has_space=self._has_space(),
         )
+
+    def _note_database(self) -> bool:
+        """Return whether a working member's database exists. etcd keeps using a deleted one."""
+        try:
+            self._obstacles.note_database(self._disk.database_bytes())
+        except OSError as error:
+            return not isinstance(error, FileNotFoundError)
+        return True
 
     def _ask_partition(self) -> node_pb2.NodeCheck | None:
         """Return None without a response. Firmware of 1.7 and earlier responds with an empty check."""
@@ -204,8 +238,3 @@ class ConditionWatch:
         except (OSError, RuntimeError):  # the identity is lost, or no thread can be started
             return False
         return fault in {None, probes.ConnectionFault.SLOW}
-
-    def _has_space(self) -> bool:
-        with suppress(OSError):
-            return shutil.disk_usage(self._settings.data_directory).free >= _NEW_MEMBER_BYTES
-        return False

@@ -12,7 +12,7 @@ import grpc
 
 from hsm_pool.common import logs
 from hsm_pool.common.health.disk_reports import DiskReport, DiskVersion, PeerView
-from hsm_pool.common.health.node_condition import NodeCondition
+from hsm_pool.common.health.node_condition import NodeCondition, NodeReport
 from hsm_pool.common.network import inner_channels
 from hsm_pool.common.process import process_environment
 from hsm_pool.common.process.threads import WorkerPool
@@ -21,8 +21,8 @@ from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.etcd import disk_rule, membership, store_member
 from hsm_pool.node.etcd.disk_rule import Membership
 from hsm_pool.node.etcd.store_disk import StoreDisk
+from hsm_pool.node.node_agent.partition_admission import request_with
 from hsm_pool.node.process_control import processes
-from mhsm.enclave.v1 import enclave_pb2
 from mhsm.node.v1 import node_pb2, node_pb2_grpc
 
 _log = logs.ProblemLogger()
@@ -66,7 +66,7 @@ class DiskWatch:
         settings: NodeSettings,
         disk: StoreDisk,
         query: Callable[[], Membership],
-        condition: Callable[[], NodeCondition],
+        condition: Callable[[], NodeReport],
     ) -> None:
         self._condition = condition
         self._disk = disk
@@ -78,7 +78,7 @@ class DiskWatch:
             peer: inner_channels.open_channel(endpoint, credentials, _OPTIONS)
             for peer, endpoint in zip(peers, settings.peer_node_endpoints, strict=False)
         }
-        self._delivered = dict.fromkeys(self._channels, (DiskReport(), NodeCondition.UNKNOWN))
+        self._delivered = dict.fromkeys(self._channels, (DiskReport(), NodeReport()))
         self._stopping = threading.Event()
         self.reader = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._workers = WorkerPool(PARTITIONS, "disk-report")
@@ -119,26 +119,26 @@ class DiskWatch:
         self._disk.follow_log()
         disk = self._disk.current
         reports = {peer: disk_rule.report_for(disk, peer) for peer in self._channels}
-        condition = self._condition()
-        due = {peer: each for peer, each in reports.items() if self._is_due(disk, peer, each, condition)}
-        self._disk.observe_peers(due, self._send(due, condition))
+        node = self._condition()
+        due = {peer: each for peer, each in reports.items() if self._is_due(disk, peer, each, node)}
+        self._disk.observe_peers(due, self._send(due, node))
         disk = self._disk.current
         if disk.needs_consent and not self._stopping.is_set():
             self._disk.apply(disk_rule.MembersResponded(disk.admission, self._query()))
 
-    def _is_due(self, disk: disk_rule.Disk, peer: int, report: DiskReport, condition: NodeCondition) -> bool:
+    def _is_due(self, disk: disk_rule.Disk, peer: int, report: DiskReport, node: NodeReport) -> bool:
         # A partition keeps everything but the version only for a few seconds.
-        has_problem = condition not in {NodeCondition.HEALTHY, NodeCondition.UNKNOWN}
+        has_problem = node.condition not in {NodeCondition.HEALTHY, NodeCondition.UNKNOWN}
         is_repeated = has_problem or report.lost or report.used_admission > 0
-        return is_repeated or disk_rule.awaits(disk, peer) or (report, condition) != self._delivered[peer]
+        return is_repeated or disk_rule.awaits(disk, peer) or (report, node) != self._delivered[peer]
 
     def _call(self, peer: int, request: node_pb2.GetAdmissionRequest) -> node_pb2.GetAdmissionResponse:
         stub = node_pb2_grpc.NodeServiceStub(self._channels[peer])
         return stub.GetAdmission(request, timeout=_CALL_SECONDS)
 
-    def _send(self, reports: Mapping[int, DiskReport], condition: NodeCondition) -> dict[int, PeerView]:
+    def _send(self, reports: Mapping[int, DiskReport], node: NodeReport) -> dict[int, PeerView]:
         calls = {
-            peer: self._workers.submit(self._call, peer, _to_request(report, condition))
+            peer: self._workers.submit(self._call, peer, _to_request(report, node))
             for peer, report in reports.items()
         }
         views = {}
@@ -147,7 +147,7 @@ class DiskWatch:
                 response = call.result()
             except (grpc.RpcError, ValueError):  # a closed channel raises ValueError
                 continue
-            self._delivered[peer] = (reports[peer], condition)
+            self._delivered[peer] = (reports[peer], node)
             version = None
             if response.HasField("disk_version"):
                 version = DiskVersion(response.disk_version.admission, response.disk_version.counter)
@@ -155,11 +155,13 @@ class DiskWatch:
         return views
 
 
-def _to_request(report: DiskReport, condition: NodeCondition) -> node_pb2.GetAdmissionRequest:
+def _to_request(report: DiskReport, node: NodeReport) -> node_pb2.GetAdmissionRequest:
     disk = node_pb2.DiskReport(
         version=node_pb2.DiskVersion(admission=report.version.admission, counter=report.version.counter),
         lost=report.lost,
         used_admission=report.used_admission,
         newest_partition=report.newest_partition,
     )
-    return node_pb2.GetAdmissionRequest(disk=disk, condition=enclave_pb2.NodeCondition.ValueType(condition))
+    request = request_with(node)
+    request.disk.CopyFrom(disk)
+    return request

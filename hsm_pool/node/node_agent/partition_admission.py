@@ -23,7 +23,7 @@ import grpc
 
 from hsm_pool.common import logs
 from hsm_pool.common.files.atomic_write import write_atomically
-from hsm_pool.common.health.node_condition import NodeCondition
+from hsm_pool.common.health.node_condition import NodeReport
 from hsm_pool.common.network import inner_channels
 from hsm_pool.common.settings import NodeSettings
 from hsm_pool.errors import FirmwareRefused
@@ -83,6 +83,14 @@ def read(settings: NodeSettings) -> Admission:
     return recovered
 
 
+def data_directories(settings: NodeSettings) -> list[Path]:
+    """Return the directories that a replacement moves aside."""
+    directories = [Path(settings.incarnation_file).parent]
+    if settings.store_member:
+        directories.append(Path(settings.store_member.data_directory))
+    return directories
+
+
 def apply(settings: NodeSettings, admission: Admission, users: NodeUsers | None = None) -> None:
     """Rename the node's data directories and create empty ones in their place.
 
@@ -93,9 +101,7 @@ def apply(settings: NodeSettings, admission: Admission, users: NodeUsers | None 
     """
     _write(settings, admission)
     incarnation_file = Path(settings.incarnation_file)
-    directories = [incarnation_file.parent]
-    if settings.store_member:
-        directories.append(Path(settings.store_member.data_directory))
+    directories = data_directories(settings)
     for directory in directories:
         aside = _replaced_path(directory, admission)
         if directory.exists() and not aside.exists():
@@ -163,6 +169,14 @@ def _write(settings: NodeSettings, admission: Admission) -> None:
     write_atomically(Path(settings.data_directory) / _FILE, json.dumps(asdict(admission)).encode())
 
 
+def request_with(report: NodeReport) -> node_pb2.GetAdmissionRequest:
+    request = node_pb2.GetAdmissionRequest(condition=enclave_pb2.NodeCondition.ValueType(report.condition))
+    if report.obstacle:
+        request.obstacle_kind = report.obstacle.kind
+        request.obstacle_message = report.obstacle.message
+    return request
+
+
 class AdmissionWatch:
     """Waits for the pool to approve replacing this node's partition.
 
@@ -181,7 +195,7 @@ class AdmissionWatch:
         known: int,
         query: Callable[[], Membership],
         on_used: Callable[[int], None],
-        condition: Callable[[], NodeCondition] = lambda: NodeCondition.UNKNOWN,
+        condition: Callable[[], NodeReport] = NodeReport,
     ) -> None:
         self._condition = condition
         self._query = query
@@ -223,11 +237,9 @@ class AdmissionWatch:
 
     def _run(self, stub: node_pb2_grpc.NodeServiceStub) -> None:
         while not self._stopping.wait(_PAUSE_SECONDS):
-            request = node_pb2.GetAdmissionRequest(
-                known_number=self._known,
-                wait_seconds=_WAIT_SECONDS,
-                condition=enclave_pb2.NodeCondition.ValueType(self._condition()),
-            )
+            request = request_with(self._condition())
+            request.known_number = self._known
+            request.wait_seconds = _WAIT_SECONDS
             with contextlib.suppress(grpc.RpcError, ValueError):  # ValueError: the channel was just closed
                 # A blocking call, because a future would start a thread that polls.
                 reply = stub.GetAdmission(request, timeout=_CALL_SECONDS)

@@ -15,6 +15,7 @@ without reading the earlier files.
 from __future__ import annotations
 
 import json
+import os
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -180,3 +181,9 @@ def parse(record: bytes, where: str) -> dict[str, Any]:
     if not isinstance(value, dict):
         raise Unreadable(f"{where} is not a record: it must be a JSON object")
     return value
+
+
+def is_lost(descriptor: int, written_bytes: int) -> bool:
+    """Return whether a file that is open for appending was deleted, or no longer has all that was written."""
+    found = os.fstat(descriptor)
+    return found.st_nlink == 0 or found.st_size < written_bytes

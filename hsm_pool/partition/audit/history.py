@@ -29,6 +29,8 @@ class CheckpointHistory:
         self._directory = directory
         self._lock = threading.Lock()
         self._file: int | None = None
+        self._path = directory
+        self._written_bytes = 0
         self._signers: dict[tuple[str, bytes], SignerKey] = {}
         """The signers that the current file lists, keyed by name and public key.
 
@@ -53,7 +55,19 @@ class CheckpointHistory:
             self._load_line(line, path)
         os.truncate(path, valid_bytes)
         # This incarnation has a new key, which is written with its first checkpoint.
-        self._file = os.open(path, os.O_WRONLY | os.O_APPEND)
+        self._open(path)
+
+    def _open(self, path: Path) -> None:
+        self._file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+        self._path = path
+        self._written_bytes = os.fstat(self._file).st_size
+
+    def lost_file(self) -> Path | None:
+        """Return the open file if it was deleted or overwritten."""
+        with self._lock:
+            if self._file is not None and files.is_lost(self._file, self._written_bytes):
+                return self._path
+        return None
 
     def _load_line(self, line: bytes, path: Path) -> None:
         try:
@@ -100,8 +114,7 @@ class CheckpointHistory:
                 os.close(self._file)
                 self._file = None
             if self._file is None:
-                path = self._directory / files.checkpoints_name(note.checkpoint.number)
-                self._file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+                self._open(self._directory / files.checkpoints_name(note.checkpoint.number))
                 self._signers.clear()
                 fsync_path(self._directory)
             self._write({"checkpoint": note.text}, signer)
@@ -133,6 +146,7 @@ class CheckpointHistory:
         except OSError:
             os.ftruncate(self._file, before)
             raise
+        self._written_bytes += len(data)
         self._signers[signer.name, signer.public_key] = signer
 
     def first_retained(self, first_record: int) -> int:

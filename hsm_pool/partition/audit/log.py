@@ -63,6 +63,8 @@ class AuditLog:
     ) -> None:
         self.directory = directory
         self.lost = 0
+        self.is_lost = False
+        """Whether a file was deleted or overwritten while it was open, so that new records would be lost."""
         self.log_id = ""
         self.sequence = 0
         self.synced_size = 0
@@ -212,6 +214,20 @@ class AuditLog:
         self._failure, self._broken = reason, broken
         self._dirty.set()
 
+    def check_files(self, lost_checkpoints: Path | None = None) -> None:
+        """Stop writing if the open record file is lost. The kernel accepts writes to a deleted file.
+
+        ``lost_checkpoints`` is the checkpoint file, if the same has happened to that.
+        """
+        with self._lock:
+            if self._broken:
+                return
+            file = self.file if files.is_lost(self._file, self._offset) else lost_checkpoints
+            if file:
+                self.is_lost = True
+                name = f"nodes/{self._partition}/{file.parent.name}/{file.name}"
+                self._fail(f"{name} was deleted or overwritten", broken=True)
+
     def _fail_sync(self, error: OSError) -> None:
         # After a failed sync, it is unknown what is on disk. Only a restart rereads the file.
         self._fail(f"{os.strerror(error.errno or errno.EIO)}; restart the partition", broken=True)
@@ -307,6 +323,7 @@ class AuditLog:
 
     def _sync(self) -> None:
         self._dirty.clear()
+        self.check_files()
         with self._lock:
             rotated, self._rotated = self._rotated, []
             current, size = self._file, self._size

@@ -135,6 +135,9 @@ class AuditTrail:
 
     def step(self) -> None:
         """Create a checkpoint if there are new audit records, and ask the other partitions to cosign it."""
+        self.log.check_files(self.history.lost_file())
+        if self.log.is_lost:
+            return  # a checkpoint would vouch for records that no file has
         self._flush_pending()
         try:
             self._checkpoint()

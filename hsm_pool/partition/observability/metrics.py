@@ -223,6 +223,11 @@ class PartitionCollector:
         yield _gauge(
             "mhsm_audit_failure", "1 while the audit log cannot be written or is not being cosigned.", failure
         )
+        yield _gauge(
+            "mhsm_auto_heal_blocked",
+            "1 while automatic healing is on, but would not repair a failed node.",
+            partition.node_conditions.is_auto_heal_blocked(),
+        )
         yield self._repairs()
         yield from self._calls()
 

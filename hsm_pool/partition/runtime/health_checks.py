@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final, Generic, TypeVar
 
 from hsm_pool.common.health.member_health import MemberHealth
-from hsm_pool.common.health.node_condition import NodeCondition
+from hsm_pool.common.health.node_condition import NodeCondition, Obstacle
 from hsm_pool.common.network import probes
 from hsm_pool.common.network.topology import Link, by_node, links_to_other_machines
 from hsm_pool.common.process.threads import WorkerPool
@@ -39,6 +39,10 @@ class HealthReport:
     supervisor_paused: bool
     healing: int
     node_conditions: list[NodeCondition]
+    repair_obstacles: dict[int, Obstacle]
+    stranded_members: list[int]
+    goal_halted: bool
+    audit_log_lost: bool
 
 
 class _Cached(Generic[T]):
@@ -73,7 +77,7 @@ class HealthChecks:
     def record_controller_poll(self) -> None:
         self._controller_polled_at = boot_time()
 
-    def report(self) -> HealthReport:
+    def report(self, *, audit_log_lost: bool) -> HealthReport:
         # Both checks wait for a machine that is off.
         with WorkerPool(1, "peer-call", reserved=0) as executor:
             failed_links = executor.submit(self._failed_links.get)
@@ -88,8 +92,12 @@ class HealthChecks:
             controller_silent_seconds=int(boot_time() - self._controller_polled_at),
             node_agent_paused=agent_paused,
             supervisor_paused=supervisor_paused,
-            healing=self._conditions.healing(),
+            healing=self._conditions.auto_heal_state(),
             node_conditions=[self._conditions.of(index) for index in range(self._settings.partition_count)],
+            repair_obstacles=self._conditions.obstacles(),
+            stranded_members=self._conditions.stranded_members(),
+            goal_halted=self._conditions.is_goal_halted(),
+            audit_log_lost=audit_log_lost,
         )
 
     def store_members(self) -> tuple[MemberHealth, ...]:

@@ -1,4 +1,4 @@
-"""Keeps what the other nodes' agents and the fabric controller have recently reported about healing.
+"""Keeps what the other nodes' agents and the fabric controller have recently reported about repairs.
 
 The partition only passes these reports on. None of them affects whether it accepts a command.
 """
@@ -7,10 +7,11 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
-from typing import Final
+from typing import Final, NamedTuple
 
-from hsm_pool.common.health.node_condition import NodeCondition
+from hsm_pool.common.health.node_condition import NodeCondition, NodeReport, Obstacle
 from hsm_pool.partition.deadline import boot_time
+from mhsm.enclave.v1 import enclave_pb2
 
 _PROBLEM_SECONDS: Final = 15.0
 """An agent repeats a problem every second. The report expires soon, because a repair needs a live agent."""
@@ -18,6 +19,24 @@ _HEALTHY_SECONDS: Final = 45.0
 """An agent repeats that its node is healthy only with each long poll, which takes up to 32 s."""
 _CONTROLLER_SECONDS: Final = 15.0
 """Longer than the controller's longest round."""
+_STRANDED_SECONDS: Final = 60.0
+"""Longer than an election, or the start of an etcd member."""
+_MEMBER_FAILS: Final = (NodeCondition.MEMBER_DOWN, NodeCondition.MEMBER_HUNG)
+_OFF: Final = enclave_pb2.HEALING_STATE_UNSPECIFIED
+_NOT_BLOCKED: Final = (_OFF, enclave_pb2.HEALING_STATE_READY, enclave_pb2.HEALING_STATE_REPAIRING)
+
+
+class _Received(NamedTuple):
+    report: NodeReport = NodeReport()
+    expires_at: float = 0.0
+    member_fails_since: float | None = None
+
+
+class _Poll(NamedTuple):
+    expires_at: float
+    state: int | None = None
+    """None until a controller has said whether automatic healing is on."""
+    goal_halted: bool = False
 
 
 class NodeConditions:
@@ -25,24 +44,60 @@ class NodeConditions:
 
     def __init__(self, clock: Callable[[], float] = boot_time) -> None:
         self._clock = clock
-        self._reports: dict[int, tuple[float, NodeCondition]] = {}
-        self._healing = (0.0, 0)
+        self._received: dict[int, _Received] = {}
+        self._poll = _Poll(clock() + _CONTROLLER_SECONDS)
         self.automatic_repairs: Counter[int] = Counter()
         """How many automatic replacements of each node this process has admitted."""
 
-    def record(self, index: int, condition: NodeCondition) -> None:
+    def record(self, index: int, condition: NodeCondition, obstacle: Obstacle | None = None) -> None:
+        now = self._clock()
         seconds = _HEALTHY_SECONDS if condition is NodeCondition.HEALTHY else _PROBLEM_SECONDS
-        self._reports[index] = (self._clock() + seconds, condition)
+        since = None
+        if condition in _MEMBER_FAILS:
+            since = self._recent(index).member_fails_since or now
+        self._received[index] = _Received(NodeReport(condition, obstacle), now + seconds, since)
+
+    def _recent(self, index: int) -> _Received:
+        received = self._received.get(index, _Received())
+        return received if self._clock() < received.expires_at else _Received()
 
     def of(self, index: int) -> NodeCondition:
-        until, condition = self._reports.get(index, (0.0, NodeCondition.UNKNOWN))
-        return condition if self._clock() < until else NodeCondition.UNKNOWN
+        return self._recent(index).report.condition
 
-    def record_healing(self, state: int) -> None:
-        """``state`` is an mhsm.enclave.v1.HealingState. An operator's poll has none, and changes nothing."""
-        if state:
-            self._healing = (self._clock() + _CONTROLLER_SECONDS, state)
+    def obstacles(self) -> dict[int, Obstacle]:
+        found = {index: self._recent(index).report.obstacle for index in sorted(self._received)}
+        return {index: obstacle for index, obstacle in found.items() if obstacle}
 
-    def healing(self) -> int:
-        until, state = self._healing
-        return state if self._clock() < until else 0
+    def stranded_members(self) -> list[int]:
+        limit = self._clock() - _STRANDED_SECONDS
+        found = {index: self._recent(index).member_fails_since for index in sorted(self._received)}
+        return [index for index, since in found.items() if since is not None and since <= limit]
+
+    def record_poll(self, state: int | None, *, goal_halted: bool = False) -> None:
+        """``state`` is an mhsm.enclave.v1.HealingState.
+
+        An operator's poll has none, and must not hide a silent controller. Neither does the poll of a
+        controller of release 1.8 or earlier while automatic healing is off.
+        """
+        if state is not None or self._poll.state is None:
+            self._poll = _Poll(self._clock() + _CONTROLLER_SECONDS, state, goal_halted)
+
+    def auto_heal_state(self) -> int:
+        """Return what the controller has said, corrected by what it cannot know."""
+        poll = self._poll
+        if not poll.state:
+            return _OFF
+        if self._clock() >= poll.expires_at:
+            return enclave_pb2.HEALING_STATE_CONTROLLER_SILENT
+        if poll.state == enclave_pb2.HEALING_STATE_READY and self.obstacles():
+            return enclave_pb2.HEALING_STATE_NEEDS_OPERATOR
+        return poll.state
+
+    def is_goal_halted(self) -> bool:
+        return self._poll.goal_halted and self._clock() < self._poll.expires_at
+
+    def is_auto_heal_blocked(self) -> bool:
+        """If no controller has polled since this partition started, the option may well be on."""
+        if self._poll.state is None:
+            return self._clock() >= self._poll.expires_at
+        return self.auto_heal_state() not in _NOT_BLOCKED

@@ -59,7 +59,10 @@ class HeldFiles:
 
         The Landlock rules do not cover a new file at such a path.
         """
-        return [path for path, held in self._held.items() if _identity(path) != held]
+        return list(filter(self.is_replaced, self._held))
+
+    def is_replaced(self, path: Path) -> bool:
+        return _identity(path) != self._held[path]
 
 
 _held: HeldFiles | None = None

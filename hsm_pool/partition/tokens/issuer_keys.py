@@ -105,16 +105,46 @@ def parse_key_set(content: bytes) -> dict[str, IssuerKey]:
     Raises:
         KeysUnavailable: The key set is malformed or too large.
     """
-    if len(content) > limits.TOKEN_KEYS_BYTES_MAX:
-        raise KeysUnavailable
+    return {entry["kid"]: key for entry in _entries(content) if _has_id(entry) and (key := _key(entry))}
+
+
+def error_in(content: bytes) -> str:
+    """Return why a JWKS is invalid, has no usable key, or has a signing key that is skipped; or else ""."""
     try:
-        entries = json.loads(content)["keys"]
-        if not isinstance(entries, list) or len(entries) > limits.TOKEN_KEYS_MAX:
-            raise KeysUnavailable
-        keys = [(entry["kid"], _key(entry)) for entry in entries if isinstance(entry.get("kid"), str)]
-    except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
-        raise KeysUnavailable from None
-    return {key_id: key for key_id, key in keys if key is not None}
+        entries = _entries(content)
+    except KeysUnavailable as error:
+        return str(error)
+    for position, entry in enumerate(entries):
+        if entry.get("use") == "enc" or _key(entry | {"use": "sig"}) is None:
+            continue  # an issuer may publish keys for other purposes
+        if entry.get("use", "sig") != "sig":
+            return f'keys[{position}].use must be "sig" or "enc", or be omitted'
+        if not _has_id(entry):
+            return f"keys[{position}].kid must be a string"
+    if not parse_key_set(content):
+        return f"it has no RSA ({_RSA_BITS_MIN} bits or more) or P-256 signing key"
+    return ""
+
+
+def _entries(content: bytes) -> list[dict[str, Any]]:
+    if len(content) > limits.TOKEN_KEYS_BYTES_MAX:
+        raise KeysUnavailable(f"it must not exceed {limits.TOKEN_KEYS_BYTES_MAX} bytes")
+    try:
+        document = json.loads(content)
+    except json.JSONDecodeError as error:
+        raise KeysUnavailable(f"it must be a JSON key set (JWKS): {error}") from None
+    except (ValueError, RecursionError):
+        raise KeysUnavailable("it must be a JSON key set (JWKS)") from None
+    entries = document.get("keys") if isinstance(document, dict) else None
+    if not isinstance(entries, list) or not all(isinstance(entry, dict) for entry in entries):
+        raise KeysUnavailable('it must be a JSON object whose field "keys" is a list of keys')
+    if len(entries) > limits.TOKEN_KEYS_MAX:
+        raise KeysUnavailable(f"it must not have more than {limits.TOKEN_KEYS_MAX} keys")
+    return entries
+
+
+def _has_id(entry: dict[str, Any]) -> bool:
+    return isinstance(entry.get("kid"), str)
 
 
 def _key(entry: dict[str, Any]) -> IssuerKey | None:
@@ -131,6 +161,6 @@ def _key(entry: dict[str, Any]) -> IssuerKey | None:
             return RSAKey.import_key(public)
         if (public.get("kty"), public.get("crv")) == ("EC", "P-256"):
             return ECKey.import_key(public)
-    except (JoseError, ValueError, TypeError, KeyError):
+    except (JoseError, ValueError, TypeError, KeyError, AttributeError):
         return None
     return None

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from typing import Final
 
+from hsm_pool.common.health.node_condition import NodeCondition
 from hsm_pool.errors import Cause
 from hsm_pool.status.checks import repairs
 from hsm_pool.status.checks.nodes import is_cut_off
@@ -69,7 +71,9 @@ def rolled_back_store(observed: Observations) -> Iterator[Finding]:
                 "this is expected in a copy of a running pool; otherwise keep the data directory as "
                 f"evidence. To accept the loss of the changes that only partition {node} has seen:"
             )
-            steps = (repairs.fabric(observed, f"replace {node} --yes", text, discards_data=True),)
+            steps = (
+                repairs.fabric(observed, f"replace {node} --yes", text, discards_data=True, manual=None),
+            )
     elif len(ahead) < len(observed.rows):
         steps = repairs.disk_recovery(observed, [node], "do not replace a partition; ")
     effect = Effect.STALE_DATA if observed.serving else Effect.ALL_CALLS_FAIL
@@ -114,6 +118,39 @@ def lost_majority(observed: Observations) -> Iterator[Finding]:
     elif all(row.has_bad_data for row in rows):
         message = "all partitions are quarantined, which neither a restart nor a replacement repairs"
         yield Finding(Code.POOL_LOST, message, Effect.ALL_CALLS_FAIL, None, steps)
+
+
+def with_unexplained_failures(observed: Observations, findings: list[Finding]) -> list[Finding]:
+    """Add a way out for each node whose agent reports a lasting problem, unless a check has found its cause.
+
+    The evidence does not prove that a replacement helps, so a person decides.
+    """
+    result = list(findings)
+    for row in observed.rows:
+        node = row.index
+        causes = [each for each in findings if each.node == node or each.code is Code.PORT_UNREACHABLE]
+        if not row.can_serve or repairs.is_damaged(row) or any(each.steps for each in causes):
+            continue
+        if node in observed.health.stranded_members and repairs.others_suffice(observed, node):
+            message = f"etcd member {node} has been out of the working cluster for more than a minute"
+            text = (
+                f"unless nodes/{node}/logs/store.log shows a cause outside the member, replace the node. "
+                "In a copy of a running pool, this member can have changes that the others lack; they are "
+                f"then only in nodes/{node}/store.replaced-N:"
+            )
+            result.append(_replace_after_review(observed, node, Code.MEMBER_DOWN, message, text))
+        elif observed.health.node_conditions.get(node) is NodeCondition.DATA_LOST:
+            message = (
+                f"partition {node}: a file in nodes/{node}/partition or nodes/{node}/store was deleted or "
+                "is damaged, so the node will not survive a restart"
+            )
+            result.append(_replace_after_review(observed, node, Code.DISK_LOST, message, ""))
+    return result
+
+
+def _replace_after_review(observed: Observations, node: int, code: Code, message: str, text: str) -> Finding:
+    steps = tuple(replace(step, manual=Manual.REVIEW) for step in repairs.replacement(observed, node, text))
+    return Finding(code, message, observed.node_effect, node, steps)
 
 
 def _disks_to_accept(observed: Observations) -> list[int]:

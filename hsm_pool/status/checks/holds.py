@@ -22,5 +22,5 @@ def check(observed: Observations) -> Iterator[Finding]:
 
 
 def _finding(name: str, effect: Effect, node: int | None, machine: int | None) -> Finding:
-    release = Step(words("mhsm fault release"), machine=machine)
+    release = Step(words("mhsm fault release"), machine=machine, manual=None)
     return Finding(Code.FAULT_HELD, f"held fault: {name}", effect, node, (release,))

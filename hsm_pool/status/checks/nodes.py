@@ -10,7 +10,7 @@ from typing import Final
 from hsm_pool.common.health.member_health import MemberHealth
 from hsm_pool.common.health.node_condition import NodeCondition
 from hsm_pool.common.network.probes import ConnectionFault
-from hsm_pool.node.files import damage, table
+from hsm_pool.node.files import damage, table, unusable
 from hsm_pool.status.checks import repairs
 from hsm_pool.status.findings import Code, Effect, Finding, Manual, Step, words
 from hsm_pool.status.observations import Observations, PausedProcess
@@ -58,7 +58,7 @@ def paused_processes(observed: Observations) -> Iterator[Finding]:
 
 def _resume(observed: Observations, name: str, node: int) -> tuple[Step, ...]:
     command = words(f"mhsm kill {node} {_KILL_OPTIONS[name]} --signal CONT")
-    return (Step(command, machine=observed.machine_of(node)),)
+    return (Step(command, machine=observed.machine_of(node), manual=None),)
 
 
 def controller(observed: Observations) -> Iterator[Finding]:
@@ -69,7 +69,7 @@ def controller(observed: Observations) -> Iterator[Finding]:
         steps: tuple[Step, ...] = ()
         if observed.controller_runs:
             command = words("mhsm kill 0 --what controller")
-            steps = (Step(command, "the supervisor then restarts it", observed.machine_of(0)),)
+            steps = (Step(command, "the supervisor then restarts it", observed.machine_of(0), manual=None),)
         yield Finding(Code.CONTROLLER_SILENT, message, Effect.LESS_REDUNDANCY, None, steps)
     for problem in _problems(observed, "fabric_controller"):
         steps = ()
@@ -86,6 +86,10 @@ def damaged_files(observed: Observations) -> Iterator[Finding]:
         is_needed = any(each.stops or each.recovery is table.Recovery.REBUILT for each in files)
         is_needed = is_needed or any(_reader_is_down(observed, each) for each in files)
         effect = observed.node_effect if is_needed else Effect.NONE
+        if any(each.kind is unusable.TOKEN_ISSUER_FILE for each in files):
+            effect = Effect.SIGN_IN_FAILS
+        elif any(each.kind is unusable.ATTESTATION_AUTHORITY_FILE for each in files):
+            effect = Effect.SOME_CALLS_FAIL
         yield Finding(Code.FILE_DAMAGED, damage.describe(files), effect, node, steps)
 
 
@@ -108,7 +112,9 @@ def _file_steps(observed: Observations, file: damage.Damage) -> tuple[Step, ...]
     if file.recovery is table.Recovery.REBUILT and node is not None:
         if file.directory == observed.files.directory:
             return repairs.replacement(observed, node)
-        return (Step(("mhsm", "status", "--data-dir", str(file.directory))),)  # of the nested pool
+        return (
+            Step(("mhsm", "status", "--data-dir", str(file.directory)), manual=None),
+        )  # of the nested pool
     restore = Step(text=file.advice, machine=machine, manual=Manual.FILES)
     if not file.can_be_given_up:
         return (restore,)
@@ -118,8 +124,8 @@ def _file_steps(observed: Observations, file: damage.Damage) -> tuple[Step, ...]
     text = f"without a copy, stop the pool; the second command {damage.describe_losses(lost)}:"
     return (
         restore,
-        Step(words("mhsm down"), text, machine, discards_data=True),
-        Step(accept, machine=machine, discards_data=True),
+        Step(words("mhsm down"), text, machine, discards_data=True, manual=None),
+        Step(accept, machine=machine, discards_data=True, manual=None),
     )
 
 
@@ -200,13 +206,13 @@ def _reach(observed: Observations, row: PartitionStatus) -> tuple[Step, ...]:
         return (Step(text="add the machines to no_proxy", manual=Manual.NETWORK),)
     if row.cause == ConnectionFault.NO_ROUTE.name and not row.is_here:
         switch_on = Step(text=f"{keep}; if it runs, open its ports", machine=node, manual=Manual.MACHINE)
-        return switch_on, Step(words("mhsm up"), machine=node)
+        return switch_on, Step(words("mhsm up"), machine=node, manual=None)
     if row.cause not in _NOT_LISTENING:
         text = "check the names, addresses, clocks and data directory"
         return (Step(words("mhsm help trouble"), text, manual=Manual.NETWORK),)
     member_runs = repairs.member_health(observed, node) in {MemberHealth.HEALTHY, MemberHealth.NO_QUORUM}
     if row.cause == ConnectionFault.REFUSED.name and not member_runs:
-        return repairs.status_on(node), Step(words("mhsm up"), f"if it is stopped, {keep}", node)
+        return repairs.status_on(node), Step(words("mhsm up"), f"if it is stopped, {keep}", node, manual=None)
     return (repairs.status_on(node),)
 
 
@@ -280,14 +286,27 @@ def audit_logs(observed: Observations) -> Iterator[Finding]:
         message = f"partition {node}: {row.audit_failure}"
         if row.audit_unwritable:
             text = f"free space on the disk of nodes/{node}/audit"
-            step = Step(text=text, machine=observed.machine_of(node), manual=Manual.SPACE)
+            steps: tuple[Step, ...] = (
+                Step(text=text, machine=observed.machine_of(node), manual=Manual.SPACE),
+            )
+            if node in observed.health.lost_audit_logs:
+                steps = _new_audit_log(observed, node)
             effect = Effect.SOME_CALLS_FAIL if observed.serving else Effect.ALL_CALLS_FAIL
-            yield Finding(Code.AUDIT_UNWRITABLE, message, effect, node, (step,))
+            yield Finding(Code.AUDIT_UNWRITABLE, message, effect, node, steps)
         elif row.audit_failure:
             verify = Step(words("mhsm audit verify"), manual=Manual.REVIEW)
             text = f"if that log is an older copy, move nodes/{node}/audit away while its node is stopped"
             new_log = Step(text=text, machine=observed.machine_of(node), manual=Manual.FILES)
             yield Finding(Code.AUDIT_NOT_COSIGNED, message, Effect.NONE, node, (verify, new_log))
+
+
+def _new_audit_log(observed: Observations, node: int) -> tuple[Step, ...]:
+    machine = observed.machine_of(node)
+    text = f"move what is left of nodes/{node}/audit away, and restart the node, which begins a new log:"
+    return (
+        Step(words(f"mhsm kill {node} --what agent"), text, machine, manual=Manual.FILES),
+        Step(words("mhsm help audit"), 'then declare the old log lost ("A lost log")', manual=Manual.REVIEW),
+    )
 
 
 def _problems(observed: Observations, *components: str) -> list[Problem]:

@@ -59,12 +59,12 @@ def _resume(observed: Observations, row: PartitionStatus) -> tuple[Step, ...]:
     # A drain precedes a replacement. But without a serving partition, this one may have the only keys.
     if row.half_replaced or (repairs.may_be_damaged(observed, row) and "SERVING" in observed.states):
         return ()
-    resume = repairs.fabric(observed, f"resume {row.index}")
+    resume = repairs.fabric(observed, f"resume {row.index}", manual=None)
     if len(observed.serving) < 2:  # no maintenance can progress
         return (resume,)
     if row.index in observed.maintained_nodes:
-        watch = repairs.fabric(observed, "status --watch", "the controller's maintenance is in progress:")
-        return (replace(watch, manual=Manual.WAIT),)
+        text = "the controller's maintenance is in progress:"
+        return (repairs.fabric(observed, "status --watch", text, manual=Manual.WAIT),)
     if observed.rows[0].is_here or observed.is_one_machine:
         return (resume,)
     text = "unless a restart or patch is in progress:"
@@ -106,7 +106,7 @@ def _activate(observed: Observations) -> tuple[Step, ...]:
 def _firmware_steps(observed: Observations, row: PartitionStatus) -> tuple[Step, ...]:
     steps = decoder_steps(observed) if row.cause == FaultCause.UNREADABLE_RECORD else _rollback(observed)
     # The remedy for other faults depends on details that the controller has.
-    steps = steps or (replace(repairs.fabric(observed, "status"), manual=Manual.REVIEW),)
+    steps = steps or (repairs.fabric(observed, "status", manual=Manual.REVIEW),)
     if len(observed.serving) == 1:
         steps = (*steps, _BACK_UP_NOW)
     if row.cause == FaultCause.UNREADABLE_RECORD and len(observed.serving) < 2:
@@ -130,7 +130,7 @@ def _rollback(observed: Observations, text: str = "") -> tuple[Step, ...]:
     versions = observed.files.firmware.versions
     serving = [row.index for row in observed.rows if row.state == "SERVING"]
     if any(canary.can_roll_back(index, versions, serving) for index in versions):
-        return (repairs.fabric(observed, "rollback", text + canary.ROLLBACK.steps[0]),)
+        return (repairs.fabric(observed, "rollback", text + canary.ROLLBACK.steps[0], manual=None),)
     return ()
 
 

@@ -11,12 +11,12 @@ from hsm_pool.status.findings import Code, Effect, Finding, Manual, Step, words
 
 def check(current: Status, effect: Effect = Effect.LESS_REDUNDANCY) -> Iterator[Finding]:
     if current.link_cut:
-        step = Step(words("mhsm region restore-link"))
+        step = Step(words("mhsm region restore-link"), manual=None)
         yield Finding(Code.REGION_DEGRADED, "the link between the regions is cut", effect, None, (step,))
     for region, other in zip(current.regions, reversed(current.regions), strict=True):
         if region.state in {"stopped", "lost"}:
             text = f"to refill {region.name} from the other region:" if region.state == "lost" else ""
-            step = Step(("mhsm", "region", "start", region.name), text)
+            step = Step(("mhsm", "region", "start", region.name), text, manual=None)
             yield Finding(
                 Code.REGION_DEGRADED, f"region {region.name} is {region.state}", effect, None, (step,)
             )

@@ -13,19 +13,34 @@ from hsm_pool.status.process_failures import FAILURES_SHOWN
 from hsm_pool.status.rows import PartitionStatus
 
 
-def fabric(observed: Observations, command: str, text: str = "", *, discards_data: bool = False) -> Step:
+def fabric(
+    observed: Observations,
+    command: str,
+    text: str = "",
+    *,
+    manual: Manual | None,
+    discards_data: bool = False,
+) -> Step:
     """Return a command of the controller, which runs on the first machine."""
-    return Step(words(f"mhsm-fabric {command}"), text, observed.machine_of(0), discards_data=discards_data)
+    return Step(
+        words(f"mhsm-fabric {command}"),
+        text,
+        observed.machine_of(0),
+        manual=manual,
+        discards_data=discards_data,
+    )
 
 
 def status_on(machine: int) -> Step:
     """Return the step for a problem whose cause only that machine can see."""
-    return Step(words("mhsm status"), machine=machine)
+    return Step(words("mhsm status"), machine=machine, manual=None)
 
 
 def restart(observed: Observations, text: str) -> tuple[Step, ...]:
     machine = observed.local_machine
-    return Step(words("mhsm down"), text, machine), Step(words("mhsm up"), machine=machine)
+    return Step(words("mhsm down"), text, machine, manual=None), Step(
+        words("mhsm up"), machine=machine, manual=None
+    )
 
 
 def is_damaged(row: PartitionStatus) -> bool:
@@ -70,10 +85,14 @@ def replacement(observed: Observations, node: int, text: str = "") -> tuple[Step
     """Return the steps that replace a node, or none if that is not possible or could discard newer data."""
     if not others_suffice(observed, node) or any(row.ahead_of_store for row in observed.rows):
         return ()
+    if node in observed.health.repair_obstacles:  # REPAIR_BLOCKED has the steps
+        return ()
     if observed.rows[node].state == "SERVING":  # through the other etcd members
-        drain = fabric(observed, f"drain {node}", text)
-        return drain, fabric(observed, f"replace {node} --yes", "then replace it instead of resuming it:")
-    return (fabric(observed, f"replace {node} --yes", text),)
+        drain = fabric(observed, f"drain {node}", text, manual=None)
+        return drain, fabric(
+            observed, f"replace {node} --yes", "then replace it instead of resuming it:", manual=None
+        )
+    return (fabric(observed, f"replace {node} --yes", text, manual=None),)
 
 
 def disk_recovery(observed: Observations, nodes: Iterable[int], condition: str = "") -> tuple[Step, ...]:

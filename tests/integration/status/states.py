@@ -346,6 +346,27 @@ def fail_again_after_repair(site, rng):
     return {"REPAIR_HALTED": review}
 
 
+def mistype_a_patch(site, _):
+    site.use("mhsm up --auto-heal")
+    assert site.fabric("mhsm-fabric patch 7").returncode == 1
+
+    def review(steps):
+        assert "halted" in site.run_fabric(*steps[0]["command"][1:]).stdout
+        assert site.run_fabric(*steps[2]["command"][1:]).returncode == 0
+
+    return {"GOAL_HALTED": review}
+
+
+def restore_a_running_nodes_directory(site, _):
+    """The agent's sandbox then refers to the deleted directory."""
+    site.use("mhsm up --auto-heal")
+    node = site.node_directory(1)
+    with site.frozen(1):
+        copy(node, site.home / "node")
+        shutil.rmtree(node)
+        copy(site.home / "node", node)
+
+
 def patch_a_faulty_canary(site, _):
     for name in ("sources", "repository", "keys"):
         shutil.rmtree(site.home / name, ignore_errors=True)
@@ -629,6 +650,8 @@ _STATES = (
     State("unreadable-version", write_unreadable_version, "UNREADABLE_VERSIONS", **_IN_PROCESS),
     State("wrong-backup-key", replace_backup_key, "WRONG_BACKUP_KEY", **_IN_PROCESS),
     State("automatic-repair", await_automatic_repair, "REPAIR_IN_PROGRESS", **_ONE, **_UNATTENDED),
+    State("patch-halted", mistype_a_patch, "GOAL_HALTED", **_UNATTENDED),
+    State("node-restored", restore_a_running_nodes_directory, "REPAIR_BLOCKED", **_ONE, **_UNATTENDED),
     State("repair-halted", fail_again_after_repair, "REPAIR_HALTED", **_ONE, **_UNATTENDED),
 )
 STATES = {state.name: state for state in _STATES}

@@ -7,11 +7,19 @@ import random
 
 import pytest
 
-from fabric_controller import healing
-from fabric_controller.healing import CURABLE, STABLE_MS, WITHDRAWALS_MAX, Healing
-from fabric_controller.observe import Condition, Failure, PartitionView, PoolSnapshot, State, Status
-from fabric_controller.planner import INCARNATIONS_PER_ADMISSION, Act, Done, Halt, Withdraw, plan
-from fabric_controller.report import half_replaced, work_line
+from fabric_controller import repair_rule
+from fabric_controller.observe import (
+    Condition,
+    Failure,
+    FirmwareFailure,
+    PartitionView,
+    PoolSnapshot,
+    State,
+    Status,
+)
+from fabric_controller.planner import INCARNATIONS_PER_ADMISSION, Act, Done, Halt, StallClock, Withdraw, plan
+from fabric_controller.repair_rule import CURABLE, STABLE_MS, WITHDRAWALS_MAX, Healing
+from fabric_controller.report import auto_heal_document, half_replaced, work_line
 from fabric_controller.settings import AUTO_HEAL_FILE
 from fabric_controller.work import Replacement, RollOut, Verb, Work, checkpoint_entry, fold, goal_entry
 from hsm_pool.common.health.node_condition import NodeCondition
@@ -50,6 +58,7 @@ class Pool:
         self.work = Work()
         self.now_ms = 10 * STABLE_MS
         self.commands = []
+        self.stall_clock = StallClock()
 
     @property
     def snapshot(self):
@@ -61,10 +70,11 @@ class Pool:
     def run(self, seconds=200):
         for _ in range(int(seconds * 1000) // ROUND_MS):
             self.now_ms += ROUND_MS
-            if repair := healing.assess(self.snapshot, self.work).start:
+            self.stall_clock = self.stall_clock.after_round(self.snapshot, self.work, self.now_ms)
+            if repair := repair_rule.assess(self.snapshot, self.work).start:
                 self.append(**goal_entry(repair))
                 continue
-            match plan(self.snapshot, self.work, self.now_ms):
+            match plan(self.snapshot, self.stall_clock.applied_to(self.work), self.now_ms):
                 case Act(verb, partition, argument):
                     self.send(verb, partition, argument)
                 case Halt(reason):
@@ -106,6 +116,8 @@ def test_the_packages_agree_on_the_enums_and_the_marker():
         name.removeprefix("HEALING_STATE_") for name, number in enclave_pb2.HealingState.items() if number
     }
     assert states == set(Healing) == set(HEALING_STATES)
+    failures = {name.removeprefix("FIRMWARE_FAILURE_") for name in enclave_pb2.FirmwareFailure.keys()}  # noqa: SIM118
+    assert failures == {*FirmwareFailure, "UNSPECIFIED", "INVALID_POLICY"}
     assert f"fabric/{AUTO_HEAL_FILE}" == auto_heal.FILE
 
 
@@ -122,7 +134,7 @@ def test_a_repair_starts_exactly_if_one_node_is_curable_and_both_others_are_heal
             condition, state = three[unhealthy[0]]
             if condition in CURABLE and state is not State.DRAINED:
                 expected = unhealthy[0]
-        repair = healing.assess(picture(*zip(*three, strict=True)), Work()).start
+        repair = repair_rule.assess(picture(*zip(*three, strict=True)), Work()).start
         assert (repair and repair.partition) == expected, three
 
 
@@ -130,6 +142,7 @@ def test_a_repair_starts_exactly_if_one_node_is_curable_and_both_others_are_heal
     ("snapshot", "work", "state"),
     [
         (picture([HEALTHY] * 3), Work(), Healing.READY),
+        (picture([HEALTHY] * 3), Work(goal=RollOut((2,), {2: 1}), halted="x"), Healing.OTHER_WORK),
         (picture([HEALTHY] * 3, [State.LOCKED] * 3), Work(), Healing.POOL_NOT_SERVING),
         (picture([LOST, HEALTHY, HEALTHY]), Work(goal=RollOut((2,), {2: 1}), halted="x"), Healing.OTHER_WORK),
         (picture([LOST, HEALTHY, HEALTHY], [None, SERVING, SERVING]), Work(drained={0}), Healing.DRAINED),
@@ -150,14 +163,14 @@ def test_a_repair_starts_exactly_if_one_node_is_curable_and_both_others_are_heal
     ],
 )
 def test_the_verdict_says_why_no_repair_starts(snapshot, work, state):
-    verdict = healing.assess(snapshot, work)
+    verdict = repair_rule.assess(snapshot, work)
     assert (verdict.state, verdict.start) == (state, None)
 
 
 def test_the_report_of_one_partition_is_not_enough():
     snapshot = picture([LOST, HEALTHY, HEALTHY])
     del snapshot.view(2).status.conditions[0]
-    assert healing.assess(snapshot, Work()).state is Healing.NO_REPORT
+    assert repair_rule.assess(snapshot, Work()).state is Healing.NO_REPORT
 
 
 @pytest.mark.parametrize(
@@ -200,6 +213,39 @@ def test_a_withdrawn_repair_waits_for_the_partition_that_it_has_drained(pool):
     assert (pool.work.goal, pool.states) == (None, [SERVING] * 3)
 
 
+@pytest.mark.parametrize("rounds", range(1, 6))
+@pytest.mark.parametrize("outage", ["off", "suspended", "locked"])
+def test_an_outage_at_any_step_does_not_halt_a_repair(pool, rounds, outage):
+    pool.run(rounds * ROUND_MS / 1000)
+    states = pool.states
+    pool.states = [State.LOCKED] * 3
+    if outage == "locked":
+        pool.run(1000)
+        assert repair_rule.assess(pool.snapshot, pool.work).state is Healing.POOL_NOT_SERVING
+    else:
+        pool.now_ms += 1_000_000
+    if outage == "off":
+        pool.stall_clock = StallClock()
+    pool.states = [SERVING, None, SERVING]
+    conditions = pool.conditions
+    pool.conditions = [HEALTHY, None, HEALTHY]
+    pool.run(10)
+    assert pool.work.halted is None
+    pool.states = states
+    pool.conditions = conditions
+    pool.run(30)
+    assert (pool.commands.count("HEAL"), pool.work.goal, pool.states) == (1, None, [SERVING] * 3)
+
+
+@pytest.mark.parametrize(
+    ("obstacles", "is_alive", "state"),
+    [({}, True, "READY"), ({}, False, "CONTROLLER_SILENT"), ({1: "full"}, True, "NEEDS_OPERATOR")],
+)
+def test_the_controllers_status_is_ready_only_if_a_repair_would_start(obstacles, is_alive, state):
+    document = auto_heal_document(picture([HEALTHY] * 3), Work(), obstacles, controller_is_alive=is_alive)
+    assert document["state"] == state
+
+
 def test_a_repair_does_not_undo_an_operators_drain(pool):
     pool.run(1)
     pool.send(Verb.DRAIN, 1, by="operator")
@@ -222,7 +268,7 @@ def test_a_rejected_repair_halts_and_leaves_the_old_partition_in_service(pool):
     pool.run(1000)
     assert pool.commands == ["DRAIN", *["HEAL"] * 4, "RESUME"]
     assert "the audit log of partition" in pool.work.halted
-    assert healing.assess(pool.snapshot, pool.work).state is Healing.HALTED
+    assert repair_rule.assess(pool.snapshot, pool.work).state is Healing.HALTED
 
 
 def test_a_replacement_whose_member_does_not_work_is_not_repeated(pool):

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from hsm_pool.client.region_pair import Status
 from hsm_pool.common.health.member_health import MemberHealth
+from hsm_pool.common.health.node_condition import Obstacle
 from hsm_pool.common.held_faults import Action, Hold
 from hsm_pool.node.files import table
 from hsm_pool.node.files.damage import Damage
@@ -69,6 +70,7 @@ DISPUTED = {"clock_unconfirmed": True, "clock_disputed": True}
 ALARM = {"fresh": False, "store_alarm": True, "store_full": True}
 WAIT = "mhsm status --watch"
 HELD = [Hold("1", "pause-partition", Action.PAUSE, (0,), ("partition",))]
+NO_SPACE = {0: Obstacle("NO_SPACE", "the disk is full")}
 CASES = {
     Code.FAULT_HELD: (observe("paused", holds=HELD), "mhsm fault release"),
     Code.REPAIR_IN_PROGRESS: (
@@ -88,6 +90,8 @@ CASES = {
     Code.CLOCK_SKEW: (observe({"clock_skew_seconds": 5.0}), Manual.CLOCK),
     Code.CLOCK_UNCONFIRMED: (observe({"clock_unconfirmed": True}), WAIT),
     Code.AUDIT_UNWRITABLE: (observe({"audit_failure": "full", "audit_unwritable": True}), Manual.SPACE),
+    Code.REPAIR_BLOCKED: (observe("lost member", health=Redundancy(repair_obstacles=NO_SPACE)), Manual.SPACE),
+    Code.GOAL_HALTED: (observe(health=Redundancy(goal_halted=True)), "mhsm-fabric status"),
     Code.MEMBER_DOWN: (observe(machines=3, health=health("store_member")), "mhsm status"),
     Code.STORE_CORRUPT: (observe({"cause": "STORE_CORRUPT"}), "mhsm help trouble"),
     Code.STORE_ALARM: (observe(*[ALARM] * 3, health=Redundancy(has_external_store=True)), Manual.SPACE),

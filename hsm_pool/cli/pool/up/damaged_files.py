@@ -13,7 +13,7 @@ from hsm_pool.cli.common.suggestions import print_next_steps, quote, with_pool_o
 from hsm_pool.cli.common.terminal import echo, warn
 from hsm_pool.common import effects
 from hsm_pool.data_directory import cloud_settings
-from hsm_pool.node.files import damage, inventory
+from hsm_pool.node.files import damage, inventory, unusable
 from hsm_pool.node.files.table import Recovery
 from hsm_pool.node.process_control.process_facts import supervisor_process_id
 
@@ -84,8 +84,15 @@ def check_before_start(directory: Path, accepted: Sequence[Path]) -> Losses:
         fail(damage.describe(fatal), damage.remedies(fatal, accepted), reason=REASON)
     if reissued := [each for each in found if each.is_reissued]:
         warn(f"{damage.describe(reissued)}; reissuing")
-    _warn_of_damage(directory, [each for each in found if not each.is_reissued])
+    paths = {each.path for each in found}
+    invalid = [each for each in unusable.identities(directory) if each.path not in paths]
+    _warn_of_damage(directory, [each for each in (*found, *invalid) if not each.is_reissued])
     return losses
+
+
+def warn_of_unusable_files(directory: Path) -> None:
+    """Call this once the settings of this start are stored, because they can name other files."""
+    _warn_of_damage(directory, unusable.named_files(directory))
 
 
 def _check_losses(directory: Path, accepted: Sequence[Path], found: list[damage.Damage]) -> Losses:

@@ -148,6 +148,7 @@ def up(
         if foreground:
             stack.enter_context(_in_foreground(directory, start))
         stack.enter_context(start_plan.applied(directory, losses, writes))
+        damaged_files.warn_of_unusable_files(directory)
         stack.enter_context(_settled_on_failure(directory, start))
         recovery_fields = recover_from.show_review(disk, directory)
         if not start.joined:

@@ -26,7 +26,8 @@ class EnclaveService:
 
     def GetStatus(self, request: enclave_pb2.GetStatusRequest, call: Call) -> enclave_pb2.GetStatusResponse:
         view = self._commands.view()
-        first, second = self._commands.exchange_conditions(request.healing)
+        state = request.healing if request.HasField("healing") else None
+        first, second = self._commands.exchange_conditions(state, goal_halted=request.goal_halted)
         return enclave_pb2.GetStatusResponse(
             state=_state(view.state),
             incarnation=view.incarnation,

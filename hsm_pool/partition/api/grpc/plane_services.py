@@ -12,7 +12,7 @@ from grpc_health.v1 import health_pb2
 from hsm_pool import limits
 from hsm_pool.common.azure import compat_rules
 from hsm_pool.common.health.disk_reports import DiskReport, DiskVersion
-from hsm_pool.common.health.node_condition import NodeCondition
+from hsm_pool.common.health.node_condition import OBSTACLE_LENGTH_MAX, NodeCondition, Obstacle
 from hsm_pool.common.network import inner_channels
 from hsm_pool.common.settings import PartitionSettings
 from hsm_pool.errors import MHSMError, NotFresh, PartitionStarting, PermissionDenied, Unauthenticated
@@ -109,7 +109,12 @@ class PoolService:
             supervisor_paused=found.supervisor_paused,
             healing=enclave_pb2.HealingState.ValueType(found.healing),
             node_conditions=map(enclave_pb2.NodeCondition.ValueType, found.node_conditions),
+            stranded_members=found.stranded_members,
+            goal_halted=found.goal_halted,
+            audit_log_lost=found.audit_log_lost,
         )
+        for node, obstacle in found.repair_obstacles.items():
+            report.repair_obstacles.add(node=node, kind=obstacle.kind, message=obstacle.message)
         for endpoint, health in found.store_members.items():
             report.store_members.add(endpoint=endpoint, health=health)
         for link, fault in found.failed_links.items():
@@ -252,7 +257,9 @@ class NodeService:
         if request.check_node and index == self._partition.settings.index:
             return node_pb2.GetAdmissionResponse(check=self._check_node())
         if request.HasField("condition"):
-            self._partition.node_conditions.record(index, NodeCondition(request.condition))
+            self._partition.node_conditions.record(
+                index, NodeCondition(request.condition), _obstacle(request)
+            )
         if request.HasField("disk"):
             response = self._record_disk(index, request.disk)
         if admission := self._waits.wait(index, request.known_number, request.wait_seconds):
@@ -286,6 +293,14 @@ class NodeService:
         if admission is None or not admission.ready:
             return None
         return admission
+
+
+def _obstacle(request: node_pb2.GetAdmissionRequest) -> Obstacle | None:
+    if not request.obstacle_kind:
+        return None
+    return Obstacle(
+        request.obstacle_kind[:OBSTACLE_LENGTH_MAX], request.obstacle_message[:OBSTACLE_LENGTH_MAX]
+    )
 
 
 def _health(healthy: bool) -> health_pb2.HealthCheckResponse:

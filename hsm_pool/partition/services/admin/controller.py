@@ -131,10 +131,10 @@ class Commands:
     def _has_invalid_policy(self) -> bool:
         return bool(admission_policy.error_in(Path(self._partition.settings.admission_policy_file)))
 
-    def exchange_conditions(self, healing: int) -> list[NodeCondition]:
-        """Record the controller's state of healing, and return the other nodes' conditions in index order."""
+    def exchange_conditions(self, auto_heal_state: int | None, *, goal_halted: bool) -> list[NodeCondition]:
+        """Record the state of automatic healing, and return the other nodes' conditions in index order."""
         conditions = self._partition.node_conditions
-        conditions.record_healing(healing)
+        conditions.record_poll(auto_heal_state, goal_halted=goal_halted)
         return [conditions.of(index) for index in range(limits.PARTITIONS) if index != self._index]
 
     def drain(self, call: Call, stamp: Stamp) -> None:

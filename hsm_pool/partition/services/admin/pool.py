@@ -238,7 +238,7 @@ class PoolStatus:
 
     def check_health(self) -> HealthReport:
         try:
-            return self._partition.health.report()
+            return self._partition.health.report(audit_log_lost=self._partition.audit.log.is_lost)
         except RuntimeError as error:  # from Thread.start()
             raise Overloaded(NO_THREAD) from error
 

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from fabric_controller.healing import STABLE_MS
+from fabric_controller.repair_rule import STABLE_MS
 from hsm_pool.client import real_clock
 from hsm_pool.client.waiting import wait_until
 from hsm_pool.data_directory import auto_heal

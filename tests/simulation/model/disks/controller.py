@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from fabric_controller import healing, observe
+from fabric_controller import observe, repair_rule
 from fabric_controller.work import Work
 from hsm_pool.common.health.node_condition import NodeCondition
 from hsm_pool.node.node_agent.condition_rule import Facts, condition_of
@@ -19,7 +19,7 @@ def repairs(cluster: Cluster) -> Iterator[int]:
     for index in ALL:
         conditions = [_condition(node, knows_hangs=each == index) for each, node in enumerate(cluster.nodes)]
         views = tuple(_view(cluster, each, conditions) for each in ALL)
-        repair = healing.assess(observe.PoolSnapshot(views), Work()).start
+        repair = repair_rule.assess(observe.PoolSnapshot(views), Work()).start
         if repair and repair.partition == index:
             yield index
 

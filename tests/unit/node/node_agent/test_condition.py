@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import itertools
-import shutil
+import os
+import re
 
 import pytest
 
-from hsm_pool.common.health.node_condition import LocalState, NodeCondition
+from hsm_pool.common.health.node_condition import LocalState, NodeCondition, Obstacle
 from hsm_pool.node.etcd import wal_frames
 from hsm_pool.node.etcd.disk_rule import Disk, Record, State
 from hsm_pool.node.node_agent import file_check
 from hsm_pool.node.node_agent.condition_rule import HANG_SECONDS, Facts, Probe, Silence, condition_of, observe
 from hsm_pool.partition.runtime.node_conditions import NodeConditions
+from mhsm.enclave.v1.enclave_pb2 import HealingState
 from tests.support import member_logs
+from tests.support.loopback_machines import copy
 from tests.unit.node.etcd.members import SNAPSHOT_COUNT, Members
 
 INTACT = Disk(State.TRUSTED, 0, Record(0, 5), has_own_machine=True)
@@ -42,13 +45,13 @@ def test_the_condition_names_the_cause(facts, condition):
     assert condition_of(facts).name == condition
 
 
-def test_nothing_is_curable_beside_a_held_fault_evidence_or_a_full_disk():
+def test_nothing_is_curable_beside_a_held_fault_evidence_or_an_obstacle():
     flags = [(False, True)] * 5
     disks = (INTACT, DAMAGED, EMPTY, OLDER)
     for values in itertools.product(disks, LocalState, (True, False, None), *flags):
         facts = Facts(*values)
         has_evidence = facts.disk is OLDER or facts.local_state is LocalState.SUSPECT
-        if facts.is_held or has_evidence or not facts.has_space:
+        if facts.is_held or has_evidence or not facts.can_be_replaced:
             assert condition_of(facts) not in CURABLE, facts
 
 
@@ -79,6 +82,8 @@ def test_time_in_which_the_agent_was_suspended_does_not_count():
         has_responded=True, uses_cpu=False, is_reachable=True, checks=1, seconds=10 * HANG_SECONDS
     )
     assert not suspended.is_hang
+    hung = after(has_responded=True, uses_cpu=False, is_reachable=True)
+    assert not observe(hung, Probe(7, 1, False, True), 2 * HANG_SECONDS).is_hang, "the hang may have ended"
 
 
 @pytest.mark.parametrize(
@@ -94,11 +99,53 @@ def test_a_partition_forgets_the_problem_of_a_silent_agent_sooner_than_its_healt
     conditions = NodeConditions(lambda: now[0])
     conditions.record(1, NodeCondition.DATA_LOST)
     conditions.record(2, NodeCondition.HEALTHY)
-    conditions.record_healing(2)
-    conditions.record_healing(0)
-    for now[0], expected in ((110, (2, 1, 2)), (132, (0, 1, 0)), (150, (0, 0, 0))):
-        assert (conditions.of(1), conditions.of(2), conditions.healing()) == expected
+    for now[0], expected in ((110, (2, 1)), (132, (0, 1)), (150, (0, 0))):
+        assert (conditions.of(1), conditions.of(2)) == expected
     assert NodeCondition(8) is NodeCondition.UNKNOWN
+
+
+@pytest.mark.parametrize(
+    ("polls", "shown", "is_blocked"),
+    [
+        ("READY READY READY", "READY", False),
+        ("READY READY REPAIRING", "REPAIRING", False),
+        ("READY READY OTHER_WORK", "OTHER_WORK", True),
+        ("READY - -", "CONTROLLER_SILENT", True),
+        ("READY operator operator", "CONTROLLER_SILENT", True),
+        ("READY UNSPECIFIED - -", "UNSPECIFIED", False),
+        ("operator operator operator", "UNSPECIFIED", False),
+        ("- -", "UNSPECIFIED", True),
+    ],
+)
+def test_a_partition_knows_whether_automatic_healing_can_act(polls, shown, is_blocked):
+    now = [100.0]
+    conditions = NodeConditions(lambda: now[0])
+    for poll in polls.split():
+        now[0] += 10
+        if poll != "-":
+            conditions.record_poll(
+                None if poll == "operator" else HealingState.Value(f"HEALING_STATE_{poll}")
+            )
+    assert HealingState.Name(conditions.auto_heal_state()) == f"HEALING_STATE_{shown}"
+    assert conditions.is_auto_heal_blocked() == is_blocked
+
+
+def test_an_obstacle_on_a_healthy_node_is_not_ready():
+    conditions = NodeConditions()
+    conditions.record_poll(HealingState.HEALING_STATE_READY)
+    conditions.record(1, NodeCondition.HEALTHY, Obstacle("NO_SPACE", "full"))
+    assert conditions.is_auto_heal_blocked()
+    conditions.record(1, NodeCondition.HEALTHY)
+    assert not conditions.is_auto_heal_blocked()
+
+
+def test_a_member_is_stranded_only_after_a_whole_minute():
+    now = [0.0]
+    conditions = NodeConditions(lambda: now[0])
+    for now[0] in range(100, 161, 10):
+        conditions.record(1, NodeCondition.MEMBER_DOWN)
+        conditions.record(2, NodeCondition.HEALTHY if now[0] == 130 else NodeCondition.MEMBER_DOWN)
+        assert conditions.stranded_members() == ([1] if now[0] == 160 else [])
 
 
 @pytest.mark.parametrize("name", ["incarnation", "fabric-command-counter"])
@@ -116,28 +163,52 @@ def corrupt_the_log(store):
         file.write(b"\x7f")
 
 
+def corrupt_the_last_record(store):
+    with member_logs.segment_of(store).open("r+b") as file:
+        *_, last = wal_frames.frames(file)
+        file.seek(last.offset + wal_frames.HEADER_BYTES + last.record_bytes - 1)
+        byte = file.read(1)[0]
+        file.seek(-1, os.SEEK_CUR)
+        file.write(bytes([byte ^ 1]))
+
+
+def corrupt_the_length_of_a_key(database):
+    database.write_bytes(re.sub(rb"(?s)\n.(/[^\0]{1,80}header)", b"\n\x7f\\1", database.read_bytes()))
+
+
 @pytest.mark.slow
-def test_the_files_of_a_real_member_count_as_damaged_only_if_they_are(tmp_path):
+def test_the_files_of_a_real_member_count_as_damaged_exactly_if_etcd_rejects_them(tmp_path):
+    """Etcd starts before the check, as in a pool, and replaces a missing database with a valid one."""
     members = Members(tmp_path)
+    database = members.data_of(0)
+    store = database.parents[2]
+    intact = tmp_path / "intact"
     try:
         members.start(0, 1)
-        for number in range(2 * SNAPSHOT_COUNT):
+        members.write(b"first")
+        older = database.read_bytes()
+        for number in range(3 * SNAPSHOT_COUNT):
             members.write(bytes([number]))
+        members.kill(0, 1)
+        assert not file_check.is_store_damaged(store)
+        copy(store, intact)
+        damages = [
+            lambda: database.write_bytes(b"x" * 20_000),
+            lambda: database.write_bytes(b""),
+            database.unlink,
+            lambda: database.write_bytes(older),
+            lambda: corrupt_the_length_of_a_key(database),
+            lambda: corrupt_the_log(store),
+            lambda: corrupt_the_last_record(store),
+        ]
+        for number, damage in enumerate(damages):
+            copy(intact, store)
+            damage()
+            members.start(0)
+            assert members.exit_code(0), number
+            assert file_check.is_store_damaged(store), number
     finally:
         members.close()
-    intact = members.data_of(0).parents[2]
-    assert not file_check.is_store_damaged(intact)
-    damages = [
-        lambda store: (store / "member/snap/db").write_bytes(b"x" * 20_000),
-        lambda store: (store / "member/snap/db").write_bytes(b""),
-        lambda store: (store / "member/snap/db").unlink(),
-        corrupt_the_log,
-    ]
-    for damage in damages:
-        store = shutil.copytree(intact, tmp_path / "copy", ignore=shutil.ignore_patterns("*.tmp"))
-        damage(store)
-        assert file_check.is_store_damaged(store)
-        shutil.rmtree(store)
     with member_logs.segment_of(intact).open("r+b") as file:  # a write that a power cut has interrupted
         *_, last = wal_frames.frames(file)
         file.seek(last.end)

@@ -434,3 +434,18 @@ def test_query_advances_past_many_removed_records(tmp_path: Path, monkeypatch: p
         found += [index for index, _ in page.records]
         start, more = page.next_index, page.more
     assert found == [*range(8, 13)]
+
+
+@pytest.mark.parametrize("lose", [Path.unlink, lambda file: os.truncate(file, 10)])
+@pytest.mark.parametrize("on_failure", ["stop", "continue"])
+def test_a_deleted_or_truncated_log_counts_as_unwritable(tmp_path: Path, lose, on_failure) -> None:
+    log = AuditLog(tmp_path, IDENTITY, 0, on_failure)
+    try:
+        log.check_files()
+        assert not log.failure
+        lose(log.file)
+        log.check_files()
+        assert log.file.name in log.failure
+        assert (log.is_lost, log.refuses) == (True, on_failure == "stop")
+    finally:
+        log.close()

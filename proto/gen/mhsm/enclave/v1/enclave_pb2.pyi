@@ -169,7 +169,7 @@ class _NodeConditionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_NodeCon
     NODE_CONDITION_FAULT_HELD: _NodeCondition.ValueType  # 6
     """A test or an operator holds a fault on the node."""
     NODE_CONDITION_NEEDS_OPERATOR: _NodeCondition.ValueType  # 7
-    """There is evidence of tampering, of a rollback or of faulty firmware, or the disk has no room for a repair."""
+    """There is evidence of tampering, of a rollback or of faulty firmware, or the agent could not finish a repair."""
 
 class NodeCondition(_NodeCondition, metaclass=_NodeConditionEnumTypeWrapper):
     """What the agent of a node has recently reported about that node. A partition passes this on for the other two
@@ -192,7 +192,7 @@ NODE_CONDITION_MEMBER_DOWN: NodeCondition.ValueType  # 5
 NODE_CONDITION_FAULT_HELD: NodeCondition.ValueType  # 6
 """A test or an operator holds a fault on the node."""
 NODE_CONDITION_NEEDS_OPERATOR: NodeCondition.ValueType  # 7
-"""There is evidence of tampering, of a rollback or of faulty firmware, or the disk has no room for a repair."""
+"""There is evidence of tampering, of a rollback or of faulty firmware, or the agent could not finish a repair."""
 Global___NodeCondition: _TypeAlias = NodeCondition  # noqa: Y015
 
 class _HealingState:
@@ -204,7 +204,7 @@ class _HealingStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_HealingS
     HEALING_STATE_UNSPECIFIED: _HealingState.ValueType  # 0
     """Automatic healing is off, or the caller is not the running controller."""
     HEALING_STATE_READY: _HealingState.ValueType  # 1
-    """No node needs a repair."""
+    """No node needs a repair, and nothing would prevent one."""
     HEALING_STATE_REPAIRING: _HealingState.ValueType  # 2
     """The controller is replacing a node."""
     HEALING_STATE_HALTED: _HealingState.ValueType  # 3
@@ -224,7 +224,9 @@ class _HealingStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_HealingS
     HEALING_STATE_NOT_CURABLE: _HealingState.ValueType  # 10
     """Nothing shows that a replacement would cure the unhealthy node."""
     HEALING_STATE_NEEDS_OPERATOR: _HealingState.ValueType  # 11
-    """The unhealthy node has the condition NEEDS_OPERATOR, or hangs with unconfirmed firmware."""
+    """A node has the condition NEEDS_OPERATOR, hangs with unconfirmed firmware, or could not be replaced."""
+    HEALING_STATE_CONTROLLER_SILENT: _HealingState.ValueType  # 12
+    """Automatic healing was on when the controller last polled, but that is not recent. No controller sends this."""
 
 class HealingState(_HealingState, metaclass=_HealingStateEnumTypeWrapper):
     """What automatic healing is doing, or why it starts no repair."""
@@ -232,7 +234,7 @@ class HealingState(_HealingState, metaclass=_HealingStateEnumTypeWrapper):
 HEALING_STATE_UNSPECIFIED: HealingState.ValueType  # 0
 """Automatic healing is off, or the caller is not the running controller."""
 HEALING_STATE_READY: HealingState.ValueType  # 1
-"""No node needs a repair."""
+"""No node needs a repair, and nothing would prevent one."""
 HEALING_STATE_REPAIRING: HealingState.ValueType  # 2
 """The controller is replacing a node."""
 HEALING_STATE_HALTED: HealingState.ValueType  # 3
@@ -252,7 +254,9 @@ HEALING_STATE_NO_REPORT: HealingState.ValueType  # 9
 HEALING_STATE_NOT_CURABLE: HealingState.ValueType  # 10
 """Nothing shows that a replacement would cure the unhealthy node."""
 HEALING_STATE_NEEDS_OPERATOR: HealingState.ValueType  # 11
-"""The unhealthy node has the condition NEEDS_OPERATOR, or hangs with unconfirmed firmware."""
+"""A node has the condition NEEDS_OPERATOR, hangs with unconfirmed firmware, or could not be replaced."""
+HEALING_STATE_CONTROLLER_SILENT: HealingState.ValueType  # 12
+"""Automatic healing was on when the controller last polled, but that is not recent. No controller sends this."""
 Global___HealingState: _TypeAlias = HealingState  # noqa: Y015
 
 @_typing.final
@@ -262,18 +266,26 @@ class GetStatusRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     HEALING_FIELD_NUMBER: _builtins.int
+    GOAL_HALTED_FIELD_NUMBER: _builtins.int
     healing: Global___HealingState.ValueType
-    """The partition only shows this to operators. Firmware that reports no NodeCondition rejects the field."""
+    """The partition only shows this to operators. Firmware that reports no NodeCondition rejects the field.
+    The running controller always sets it, and an operator's command never does.
+    """
+    goal_halted: _builtins.bool
+    """Whether the goal behind HEALING_STATE_OTHER_WORK has halted. Firmware of 1.8 and earlier rejects the field."""
     def __init__(
         self,
         *,
-        healing: Global___HealingState.ValueType = ...,
+        healing: Global___HealingState.ValueType | None = ...,
+        goal_halted: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_healing", b"_healing", "healing", b"healing"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["healing", b"healing"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_healing", b"_healing", "goal_halted", b"goal_halted", "healing", b"healing"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__healing: _TypeAlias = _typing.Literal["healing"]  # noqa: Y015
+    _WhichOneofArgType__healing: _TypeAlias = _typing.Literal["_healing", b"_healing"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__healing) -> _WhichOneofReturnType__healing | None: ...
 
 Global___GetStatusRequest: _TypeAlias = GetStatusRequest  # noqa: Y015
 

@@ -15,29 +15,29 @@ _sym_db = _symbol_database.Default()
 from mhsm.enclave.v1 import enclave_pb2 as mhsm_dot_enclave_dot_v1_dot_enclave__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17mhsm/node/v1/node.proto\x12\x0cmhsm.node.v1\x1a\x1dmhsm/enclave/v1/enclave.proto\"(\n\x11NotifyExitRequest\x12\x13\n\x0bincarnation\x18\x01 \x01(\x04\"\x14\n\x12NotifyExitResponse\"\xc3\x01\n\x13GetAdmissionRequest\x12\x14\n\x0cknown_number\x18\x01 \x01(\x04\x12\x14\n\x0cwait_seconds\x18\x02 \x01(\r\x12&\n\x04\x64isk\x18\x03 \x01(\x0b\x32\x18.mhsm.node.v1.DiskReport\x12\x36\n\tcondition\x18\x04 \x01(\x0e\x32\x1e.mhsm.enclave.v1.NodeConditionH\x00\x88\x01\x01\x12\x12\n\ncheck_node\x18\x05 \x01(\x08\x42\x0c\n\n_condition\"Q\n\tNodeCheck\x12-\n\x0blocal_state\x18\x01 \x01(\x0e\x32\x18.mhsm.node.v1.LocalState\x12\x15\n\rmember_health\x18\x02 \x01(\t\"1\n\x0b\x44iskVersion\x12\x11\n\tadmission\x18\x01 \x01(\x04\x12\x0f\n\x07\x63ounter\x18\x02 \x01(\x04\"\x92\x01\n\nDiskReport\x12*\n\x07version\x18\x01 \x01(\x0b\x32\x19.mhsm.node.v1.DiskVersion\x12\x0c\n\x04lost\x18\x02 \x01(\x08\x12\x16\n\x0eused_admission\x18\x03 \x01(\x04\x12\x1d\n\x10newest_partition\x18\x04 \x01(\rH\x00\x88\x01\x01\x42\x13\n\x11_newest_partition\"\xa9\x01\n\x14GetAdmissionResponse\x12\x0e\n\x06number\x18\x01 \x01(\x04\x12\x13\n\x0bincarnation\x18\x02 \x01(\x04\x12/\n\x0c\x64isk_version\x18\x03 \x01(\x0b\x32\x19.mhsm.node.v1.DiskVersion\x12\x13\n\x0bpool_is_new\x18\x04 \x01(\x08\x12&\n\x05\x63heck\x18\x05 \x01(\x0b\x32\x17.mhsm.node.v1.NodeCheck*r\n\nLocalState\x12\x1b\n\x17LOCAL_STATE_UNSPECIFIED\x10\x00\x12\x18\n\x14LOCAL_STATE_VERIFIED\x10\x01\x12\x14\n\x10LOCAL_STATE_LOST\x10\x02\x12\x17\n\x13LOCAL_STATE_SUSPECT\x10\x03\x32\xb5\x01\n\x0bNodeService\x12O\n\nNotifyExit\x12\x1f.mhsm.node.v1.NotifyExitRequest\x1a .mhsm.node.v1.NotifyExitResponse\x12U\n\x0cGetAdmission\x12!.mhsm.node.v1.GetAdmissionRequest\x1a\".mhsm.node.v1.GetAdmissionResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17mhsm/node/v1/node.proto\x12\x0cmhsm.node.v1\x1a\x1dmhsm/enclave/v1/enclave.proto\"(\n\x11NotifyExitRequest\x12\x13\n\x0bincarnation\x18\x01 \x01(\x04\"\x14\n\x12NotifyExitResponse\"\xf4\x01\n\x13GetAdmissionRequest\x12\x14\n\x0cknown_number\x18\x01 \x01(\x04\x12\x14\n\x0cwait_seconds\x18\x02 \x01(\r\x12&\n\x04\x64isk\x18\x03 \x01(\x0b\x32\x18.mhsm.node.v1.DiskReport\x12\x36\n\tcondition\x18\x04 \x01(\x0e\x32\x1e.mhsm.enclave.v1.NodeConditionH\x00\x88\x01\x01\x12\x12\n\ncheck_node\x18\x05 \x01(\x08\x12\x15\n\robstacle_kind\x18\x06 \x01(\t\x12\x18\n\x10obstacle_message\x18\x07 \x01(\tB\x0c\n\n_condition\"Q\n\tNodeCheck\x12-\n\x0blocal_state\x18\x01 \x01(\x0e\x32\x18.mhsm.node.v1.LocalState\x12\x15\n\rmember_health\x18\x02 \x01(\t\"1\n\x0b\x44iskVersion\x12\x11\n\tadmission\x18\x01 \x01(\x04\x12\x0f\n\x07\x63ounter\x18\x02 \x01(\x04\"\x92\x01\n\nDiskReport\x12*\n\x07version\x18\x01 \x01(\x0b\x32\x19.mhsm.node.v1.DiskVersion\x12\x0c\n\x04lost\x18\x02 \x01(\x08\x12\x16\n\x0eused_admission\x18\x03 \x01(\x04\x12\x1d\n\x10newest_partition\x18\x04 \x01(\rH\x00\x88\x01\x01\x42\x13\n\x11_newest_partition\"\xa9\x01\n\x14GetAdmissionResponse\x12\x0e\n\x06number\x18\x01 \x01(\x04\x12\x13\n\x0bincarnation\x18\x02 \x01(\x04\x12/\n\x0c\x64isk_version\x18\x03 \x01(\x0b\x32\x19.mhsm.node.v1.DiskVersion\x12\x13\n\x0bpool_is_new\x18\x04 \x01(\x08\x12&\n\x05\x63heck\x18\x05 \x01(\x0b\x32\x17.mhsm.node.v1.NodeCheck*r\n\nLocalState\x12\x1b\n\x17LOCAL_STATE_UNSPECIFIED\x10\x00\x12\x18\n\x14LOCAL_STATE_VERIFIED\x10\x01\x12\x14\n\x10LOCAL_STATE_LOST\x10\x02\x12\x17\n\x13LOCAL_STATE_SUSPECT\x10\x03\x32\xb5\x01\n\x0bNodeService\x12O\n\nNotifyExit\x12\x1f.mhsm.node.v1.NotifyExitRequest\x1a .mhsm.node.v1.NotifyExitResponse\x12U\n\x0cGetAdmission\x12!.mhsm.node.v1.GetAdmissionRequest\x1a\".mhsm.node.v1.GetAdmissionResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'mhsm.node.v1.node_pb2', _globals)
 if _descriptor._USE_C_DESCRIPTORS == False:
   DESCRIPTOR._options = None
-  _globals['_LOCALSTATE']._serialized_start=789
-  _globals['_LOCALSTATE']._serialized_end=903
+  _globals['_LOCALSTATE']._serialized_start=838
+  _globals['_LOCALSTATE']._serialized_end=952
   _globals['_NOTIFYEXITREQUEST']._serialized_start=72
   _globals['_NOTIFYEXITREQUEST']._serialized_end=112
   _globals['_NOTIFYEXITRESPONSE']._serialized_start=114
   _globals['_NOTIFYEXITRESPONSE']._serialized_end=134
   _globals['_GETADMISSIONREQUEST']._serialized_start=137
-  _globals['_GETADMISSIONREQUEST']._serialized_end=332
-  _globals['_NODECHECK']._serialized_start=334
-  _globals['_NODECHECK']._serialized_end=415
-  _globals['_DISKVERSION']._serialized_start=417
-  _globals['_DISKVERSION']._serialized_end=466
-  _globals['_DISKREPORT']._serialized_start=469
-  _globals['_DISKREPORT']._serialized_end=615
-  _globals['_GETADMISSIONRESPONSE']._serialized_start=618
-  _globals['_GETADMISSIONRESPONSE']._serialized_end=787
-  _globals['_NODESERVICE']._serialized_start=906
-  _globals['_NODESERVICE']._serialized_end=1087
+  _globals['_GETADMISSIONREQUEST']._serialized_end=381
+  _globals['_NODECHECK']._serialized_start=383
+  _globals['_NODECHECK']._serialized_end=464
+  _globals['_DISKVERSION']._serialized_start=466
+  _globals['_DISKVERSION']._serialized_end=515
+  _globals['_DISKREPORT']._serialized_start=518
+  _globals['_DISKREPORT']._serialized_end=664
+  _globals['_GETADMISSIONRESPONSE']._serialized_start=667
+  _globals['_GETADMISSIONRESPONSE']._serialized_end=836
+  _globals['_NODESERVICE']._serialized_start=955
+  _globals['_NODESERVICE']._serialized_end=1136
 # @@protoc_insertion_point(module_scope)

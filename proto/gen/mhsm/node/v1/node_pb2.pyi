@@ -96,6 +96,8 @@ class GetAdmissionRequest(_message.Message):
     DISK_FIELD_NUMBER: _builtins.int
     CONDITION_FIELD_NUMBER: _builtins.int
     CHECK_NODE_FIELD_NUMBER: _builtins.int
+    OBSTACLE_KIND_FIELD_NUMBER: _builtins.int
+    OBSTACLE_MESSAGE_FIELD_NUMBER: _builtins.int
     known_number: _builtins.int
     """The latest admission that the agent knows of; 0 when there was none."""
     wait_seconds: _builtins.int
@@ -104,6 +106,12 @@ class GetAdmissionRequest(_message.Message):
     """The node's condition. Firmware of 1.7 and earlier ignores it."""
     check_node: _builtins.bool
     """Asks the agent's own partition to set only `check` in the response. Firmware of 1.7 and earlier ignores it."""
+    obstacle_kind: _builtins.str
+    """What would keep the agent from finishing a replacement, as in mhsm.pool.v1.HealthReport; or empty. It is
+    valid together with `condition`. Firmware of 1.8 and earlier ignores it.
+    """
+    obstacle_message: _builtins.str
+    """The same in words."""
     @_builtins.property
     def disk(self) -> Global___DiskReport:
         """The state of the node's disk. Firmware of 1.4 and earlier ignores it."""
@@ -116,10 +124,12 @@ class GetAdmissionRequest(_message.Message):
         disk: Global___DiskReport | None = ...,
         condition: _enclave_pb2.NodeCondition.ValueType | None = ...,
         check_node: _builtins.bool = ...,
+        obstacle_kind: _builtins.str = ...,
+        obstacle_message: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_condition", b"_condition", "condition", b"condition", "disk", b"disk"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_condition", b"_condition", "check_node", b"check_node", "condition", b"condition", "disk", b"disk", "known_number", b"known_number", "wait_seconds", b"wait_seconds"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_condition", b"_condition", "check_node", b"check_node", "condition", b"condition", "disk", b"disk", "known_number", b"known_number", "obstacle_kind", b"obstacle_kind", "obstacle_message", b"obstacle_message", "wait_seconds", b"wait_seconds"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__condition: _TypeAlias = _typing.Literal["condition"]  # noqa: Y015
     _WhichOneofArgType__condition: _TypeAlias = _typing.Literal["_condition", b"_condition"]  # noqa: Y015

@@ -219,6 +219,34 @@ class HealthReport(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class RepairObstacle(_message.Message):
+        """What would keep a node's agent from finishing a replacement."""
+
+        DESCRIPTOR: _descriptor.Descriptor
+
+        NODE_FIELD_NUMBER: _builtins.int
+        KIND_FIELD_NUMBER: _builtins.int
+        MESSAGE_FIELD_NUMBER: _builtins.int
+        node: _builtins.int
+        """The index of the node."""
+        kind: _builtins.str
+        """"NO_SPACE", "MOUNT_POINT", "NOT_WRITABLE", "FILE_MISSING" or "AGENT_OUTDATED"."""
+        message: _builtins.str
+        """The obstacle in words."""
+        def __init__(
+            self,
+            *,
+            node: _builtins.int = ...,
+            kind: _builtins.str = ...,
+            message: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["kind", b"kind", "message", b"message", "node", b"node"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     STORE_MEMBERS_FIELD_NUMBER: _builtins.int
     EXTERNAL_STORE_FIELD_NUMBER: _builtins.int
     FAILED_LINKS_FIELD_NUMBER: _builtins.int
@@ -227,6 +255,10 @@ class HealthReport(_message.Message):
     SUPERVISOR_PAUSED_FIELD_NUMBER: _builtins.int
     HEALING_FIELD_NUMBER: _builtins.int
     NODE_CONDITIONS_FIELD_NUMBER: _builtins.int
+    REPAIR_OBSTACLES_FIELD_NUMBER: _builtins.int
+    STRANDED_MEMBERS_FIELD_NUMBER: _builtins.int
+    GOAL_HALTED_FIELD_NUMBER: _builtins.int
+    AUDIT_LOG_LOST_FIELD_NUMBER: _builtins.int
     external_store: _builtins.bool
     """Whether the pool uses an external etcd cluster."""
     controller_silent_seconds: _builtins.int
@@ -237,6 +269,10 @@ class HealthReport(_message.Message):
     """Whether the supervisor of this partition's machine is paused by a signal."""
     healing: _enclave_pb2.HealingState.ValueType
     """What the fabric controller last said about automatic healing; unspecified if that is off."""
+    goal_halted: _builtins.bool
+    """Whether an operator's restart, patch or replacement has halted while automatic healing is on."""
+    audit_log_lost: _builtins.bool
+    """Whether a file of this partition's audit log was deleted or overwritten while the partition had it open."""
     @_builtins.property
     def store_members(self) -> _containers.RepeatedCompositeFieldContainer[Global___HealthReport.StoreMember]:
         """The member of each node, by index, or the endpoints of an external cluster."""
@@ -249,6 +285,14 @@ class HealthReport(_message.Message):
     def node_conditions(self) -> _containers.RepeatedScalarFieldContainer[_enclave_pb2.NodeCondition.ValueType]:
         """The condition of each node, by index. That of this partition's own node is unspecified."""
 
+    @_builtins.property
+    def repair_obstacles(self) -> _containers.RepeatedCompositeFieldContainer[Global___HealthReport.RepairObstacle]:
+        """The obstacles that the agents of the other nodes have reported."""
+
+    @_builtins.property
+    def stranded_members(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The other nodes whose agents have reported for a minute that their etcd member does not work."""
+
     def __init__(
         self,
         *,
@@ -260,10 +304,14 @@ class HealthReport(_message.Message):
         supervisor_paused: _builtins.bool = ...,
         healing: _enclave_pb2.HealingState.ValueType = ...,
         node_conditions: _abc.Iterable[_enclave_pb2.NodeCondition.ValueType] | None = ...,
+        repair_obstacles: _abc.Iterable[Global___HealthReport.RepairObstacle] | None = ...,
+        stranded_members: _abc.Iterable[_builtins.int] | None = ...,
+        goal_halted: _builtins.bool = ...,
+        audit_log_lost: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["controller_silent_seconds", b"controller_silent_seconds", "external_store", b"external_store", "failed_links", b"failed_links", "healing", b"healing", "node_agent_paused", b"node_agent_paused", "node_conditions", b"node_conditions", "store_members", b"store_members", "supervisor_paused", b"supervisor_paused"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["audit_log_lost", b"audit_log_lost", "controller_silent_seconds", b"controller_silent_seconds", "external_store", b"external_store", "failed_links", b"failed_links", "goal_halted", b"goal_halted", "healing", b"healing", "node_agent_paused", b"node_agent_paused", "node_conditions", b"node_conditions", "repair_obstacles", b"repair_obstacles", "store_members", b"store_members", "stranded_members", b"stranded_members", "supervisor_paused", b"supervisor_paused"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -40,6 +40,7 @@ class Healing(StrEnum):
     NO_REPORT = "NO_REPORT"
     NOT_CURABLE = "NOT_CURABLE"
     NEEDS_OPERATOR = "NEEDS_OPERATOR"
+    CONTROLLER_SILENT = "CONTROLLER_SILENT"
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,16 +53,19 @@ class Verdict:
 
 
 def assess(snapshot: PoolSnapshot, work: Work) -> Verdict:
-    """Return the repair to start, or else why none starts."""
+    """Return the repair to start, or else why none starts. READY means that a failure would start one."""
     if repair := work.repair:
         if work.halted is not None:
             return Verdict(Healing.HALTED, f"the repair of node {repair.partition} has halted")
+        if not snapshot.serving_count:
+            return Verdict(Healing.POOL_NOT_SERVING, "no partition serves")
         return Verdict(Healing.REPAIRING, f"repairing node {repair.partition}")
+    if work.goal is not None:
+        progress = "is unfinished" if work.running else "has halted"
+        return Verdict(Healing.OTHER_WORK, f"an operator's restart, patch or replacement {progress}")
     unhealthy = [view for view in snapshot.partitions if not is_healthy(snapshot, view)]
     if not unhealthy:
         return Verdict(Healing.READY, "no node needs a repair")
-    if work.goal is not None:
-        return Verdict(Healing.OTHER_WORK, "an operator's restart, patch or replacement is unfinished")
     view = unhealthy[0]
     if view.state_name in {State.DRAINED, State.REPLACED} and snapshot.serving_count:
         return Verdict(Healing.DRAINED, f"partition {view.index} is drained")
@@ -96,8 +100,8 @@ def _obstacle_on_node(snapshot: PoolSnapshot, view: PartitionView) -> Verdict | 
     condition = snapshot.condition(node)
     is_unconfirmed = view.status is not None and view.status.firmware_confirmed is False
     if condition is Condition.NEEDS_OPERATOR or (condition is Condition.PARTITION_HUNG and is_unconfirmed):
-        evidence = "signs of tampering, a rollback or faulty firmware, or its disk is full"
-        return Verdict(Healing.NEEDS_OPERATOR, f"node {node} shows {evidence}")
+        evidence = "signs of tampering, a rollback or faulty firmware, or its agent cannot replace it"
+        return Verdict(Healing.NEEDS_OPERATOR, f"node {node} shows {evidence}; mhsm status has the cause")
     # One partition alone could be repeating an old report. And the new member must reach both machines.
     reports = snapshot.reports_on(node)
     if len(reports) < len(snapshot.partitions) - 1:

@@ -1,0 +1,121 @@
+"""Finds the files that are complete, but that the pool cannot use.
+
+:mod:`damage` runs before every start, and so only checks that a file is whole. This module parses the content
+with the libraries that the pool's processes use, which are slow to import. Its results never prevent a start.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from hsm_pool import limits
+from hsm_pool.common.files.regular_files import read_regular_file
+from hsm_pool.common.settings import PartitionSettings
+from hsm_pool.data_directory import node_settings
+from hsm_pool.data_directory.pool_files import DirectoryRefused
+from hsm_pool.identity import issuer_key_cache
+from hsm_pool.node.files import damage, table
+from hsm_pool.node.files.damage import Damage
+from hsm_pool.node.files.table import Kind, Recovery
+
+TOKEN_ISSUER_FILE: Final = Kind(Recovery.REQUIRED, ())
+ATTESTATION_AUTHORITY_FILE: Final = Kind(Recovery.REQUIRED, (), otherwise="get it from the authority")
+EXTERNAL_STORE_FILE: Final = Kind(Recovery.REQUIRED, (), otherwise="get it from the etcd cluster's owner")
+_FILE_BYTES_MAX: Final = 4 * limits.TOKEN_KEYS_BYTES_MAX
+_Check = Callable[[bytes], str]
+"""Returns why the content of a file is invalid, or ""."""
+
+
+def find(directory: Path, known: Sequence[Damage]) -> list[Damage]:
+    """Run all checks, except on the files that are already ``known`` to be damaged."""
+    found = [*damage.find_invalid_policies(directory), *named_files(directory), *identities(directory)]
+    paths = {each.path for each in known}
+    return [each for each in found if each.path not in paths]
+
+
+def named_files(directory: Path) -> list[Damage]:
+    """Check the files that the owner has named in a setting. Most pools have none."""
+    found = []
+    named: dict[str, tuple[Kind, _Check]] = {}
+    with suppress(OSError, ValueError, DirectoryRefused):  # damage.find reports the settings themselves
+        for partition in node_settings.partitions(directory):
+            named |= {file: (kind, check) for file, kind, check in _named_by(partition, directory)}
+        if (source := issuer_key_cache.stored_source(directory)) and source.ca_file:
+            named[source.ca_file] = (TOKEN_ISSUER_FILE, _certificates_error)
+    for file, (kind, check) in named.items():
+        problem, error = _inspect(Path(file), check)
+        if problem:
+            found.append(Damage(directory, file, problem, kind, kind.recovery, error))
+    return found
+
+
+def _named_by(partition: PartitionSettings, directory: Path) -> Iterator[tuple[str, Kind, _Check]]:
+    fetched_copy = issuer_key_cache.KeyCache(directory).keys_file  # the status reports its own errors
+    for issuer in partition.issuers:
+        kind = TOKEN_ISSUER_FILE if issuer is partition.tokens else ATTESTATION_AUTHORITY_FILE
+        if "://" not in issuer.keys and Path(issuer.keys) != fetched_copy:
+            yield issuer.keys, kind, _key_set_error
+        if issuer.keys_ca_file and not _is_pools_own(issuer.keys_ca_file, directory):
+            yield issuer.keys_ca_file, kind, _certificates_error
+    if not partition.store.member_peer_urls:
+        identity = partition.store.identity
+        yield identity.ca_file, EXTERNAL_STORE_FILE, _certificates_error
+        yield identity.certificate_file, EXTERNAL_STORE_FILE, _certificates_error
+        yield identity.key_file, EXTERNAL_STORE_FILE, _private_key_error
+
+
+def _is_pools_own(file: str, directory: Path) -> bool:
+    path = Path(file)
+    return path.is_relative_to(directory) and table.kind_of(str(path.relative_to(directory))) is not None
+
+
+def _inspect(path: Path, check: _Check) -> tuple[str, str]:
+    """Return a Damage's ``problem`` and ``error``. The owner's file may be a symbolic link."""
+    try:
+        content = read_regular_file(Path(os.path.realpath(path)), _FILE_BYTES_MAX)
+    except (FileNotFoundError, NotADirectoryError):
+        return "missing", ""
+    except PermissionError:
+        return "", ""  # the pool may run as another user
+    except OSError as error:
+        return "damaged", str(error.strerror)
+    if not content:
+        return "empty", ""
+    reason = check(content)
+    return ("damaged" if reason else ""), reason
+
+
+def _key_set_error(content: bytes) -> str:
+    from hsm_pool.partition.tokens import issuer_keys
+
+    return issuer_keys.error_in(content)
+
+
+def _certificates_error(content: bytes) -> str:
+    from hsm_pool.node.files import identity_files
+
+    return identity_files.certificates_error(content)
+
+
+def _private_key_error(content: bytes) -> str:
+    from hsm_pool.node.files import identity_files
+
+    return identity_files.private_key_error(content)
+
+
+def identities(directory: Path) -> list[Damage]:
+    """Check the keys and certificates of the nodes. A process reads them only when it starts."""
+    found = []
+    for node in table.existing(directory, ["nodes/N/pki"]):
+        from hsm_pool.node.files import identity_files
+
+        for path, error in identity_files.errors(directory, (directory / node).parent).items():
+            name = str(path.relative_to(directory))
+            kind = table.kind_of(name)
+            assert kind
+            found.append(Damage(directory, name, "damaged", kind, Recovery.REQUIRED, error, is_edited=False))
+    return found

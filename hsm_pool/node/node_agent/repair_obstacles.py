@@ -1,0 +1,158 @@
+"""Finds what would keep this node's agent from finishing a replacement.
+
+The pool removes the old etcd member and retires the partition before the agent acts, and that cannot be
+undone. The agent therefore checks beforehand everything that its part of a replacement needs.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from dataclasses import astuple
+from pathlib import Path
+from typing import Final
+
+from hsm_pool.common.health.node_condition import Obstacle, ObstacleKind
+from hsm_pool.common.process import process_environment
+from hsm_pool.common.settings import NodeSettings, PartitionSettings
+from hsm_pool.limits import PARTITIONS
+from hsm_pool.node.etcd import database_size
+from hsm_pool.node.node_agent import partition_admission
+from hsm_pool.node.process_control import processes
+from hsm_pool.partition.sandbox.confinement import HeldFiles
+
+_MIB: Final = 1024 * 1024
+_PARTITION_MIB: Final = 16
+"""For the new partition's state, and the records that it adds to the audit log."""
+_LOG_MIB: Final = 128
+"""A new etcd member preallocates two log segments of 64 MB."""
+_NEIGHBOR_MIB: Final = 80
+"""Another node on the same disk must still be able to begin a log segment, and to write its audit log."""
+_QUERY_SECONDS: Final = 20.0 * process_environment.timeout_factor()
+_QUERY_INTERVAL_SECONDS: Final = 15.0
+_MOUNT_POINT_FIELD: Final = 4
+_ESCAPED_BYTE: Final = re.compile(rb"\\([0-7]{3})")
+
+
+def required_mebibytes(database_bytes: int | None, neighbors: int) -> int:
+    """Return the free space that a replacement needs. ``database_bytes`` is None for an external cluster."""
+    if database_bytes is None:
+        return _PARTITION_MIB
+    database = -(-database_bytes // _MIB)
+    return _PARTITION_MIB + _LOG_MIB + database + neighbors * _NEIGHBOR_MIB
+
+
+def identity_files(settings: NodeSettings, partition: PartitionSettings) -> list[str]:
+    """Return the files without which a new partition or etcd member cannot start."""
+    identities = [partition.client_plane, partition.peer_plane, partition.fabric_plane, partition.node_plane]
+    identities.append(partition.store.identity)
+    if member := settings.store_member:
+        identities += [member.client_identity, member.peer_identity]
+    groups = [*map(astuple, identities), astuple(partition.platform), astuple(partition.owner)]
+    return [settings.partition_settings_file, *(file for group in groups for file in group)]
+
+
+class ObstacleCheck:
+    """Not thread-safe. ``held`` is None if the agent is not confined."""
+
+    def __init__(
+        self,
+        settings: NodeSettings,
+        needed_files: Sequence[str] = (),
+        held: HeldFiles | None = None,
+        other_members: Sequence[str] = (),
+        member_runs_as: processes.RunAs | None = None,
+    ) -> None:
+        self._settings = settings
+        self._node = Path(settings.data_directory)
+        self._name = f"nodes/{settings.index}"
+        self._needed_files = needed_files
+        self._held = held
+        self._other_members = other_members
+        self._member_runs_as = member_runs_as
+        self._database_bytes = 0
+        self._query_due_at = 0.0
+        self._query_failed = False
+
+    def note_database(self, size_bytes: int) -> None:
+        """Record the size of the database of this node's member, while that member works."""
+        self._database_bytes = size_bytes
+        self._query_due_at = 0.0
+        self._query_failed = False
+
+    def query_database(self) -> None:
+        """Get the size from the other members, because a failed node's files may be gone. This is slow."""
+        member = self._settings.store_member
+        if member is None or time.monotonic() < self._query_due_at:
+            return
+        command = database_size.command(member, self._other_members)
+        output = processes.output_of(command, self._member_runs_as, _QUERY_SECONDS)
+        self._query_failed = output is None
+        self._database_bytes = int(output or 0) or self._database_bytes
+        self._query_due_at = time.monotonic() + _QUERY_INTERVAL_SECONDS
+
+    def find(self) -> Obstacle | None:
+        try:
+            return next(self._obstacles(), None)
+        except OSError as error:
+            return Obstacle(ObstacleKind.NOT_WRITABLE, f"{self._name} cannot be used: {error.strerror}")
+
+    def _obstacles(self) -> Iterator[Obstacle]:
+        for file in filter(_is_missing_or_empty, self._needed_files):
+            name = file.replace(str(self._node), self._name, 1)
+            message = f"{name}, which the node's settings name, is missing or empty"
+            yield Obstacle(ObstacleKind.FILE_MISSING, message)
+        if self._is_sandbox_outdated():
+            message = (
+                f"the sandbox of the node agent refers to files that were replaced, such as {self._name}"
+            )
+            yield Obstacle(ObstacleKind.AGENT_OUTDATED, message)
+        if not os.access(self._node, os.W_OK | os.X_OK):
+            yield Obstacle(ObstacleKind.NOT_WRITABLE, f"the node agent cannot write in {self._name}")
+        mount_points = _mount_points()
+        for directory in partition_admission.data_directories(self._settings):
+            if os.fsencode(directory.parent.resolve() / directory.name) in mount_points:
+                message = f"{self._name}/{directory.name} is a mount point, so it cannot be moved aside"
+                yield Obstacle(ObstacleKind.MOUNT_POINT, message)
+        database_bytes = self._database_bytes if self._settings.store_member else None
+        required = required_mebibytes(database_bytes, self._count_neighbors())
+        if shutil.disk_usage(self._node).free < required * _MIB:
+            yield Obstacle(
+                ObstacleKind.NO_SPACE, f"the disk of {self._name} has less than {required} MiB free"
+            )
+
+    def _is_sandbox_outdated(self) -> bool:
+        """Landlock denies access to a replaced file, but most of the files do not matter to a replacement."""
+        if self._held is None:
+            return False
+        if self._query_failed:
+            return bool(self._held.replaced())
+        return self._held.is_replaced(self._node)
+
+    def _count_neighbors(self) -> int:
+        device = self._node.stat().st_dev
+        count = 0
+        for index in set(range(PARTITIONS)) - {self._settings.index}:
+            with suppress(OSError):  # that node is on another machine
+                count += self._node.with_name(str(index)).stat().st_dev == device
+        return count
+
+
+def _is_missing_or_empty(file: str) -> bool:
+    try:
+        return os.stat(file).st_size == 0  # noqa: PTH116 - pathlib costs more than the check
+    except OSError as error:  # the agent cannot enter all directories of its children
+        return isinstance(error, FileNotFoundError)
+
+
+def _mount_points() -> set[bytes]:
+    """Unlike os.path.ismount, this also finds a bind mount from the same file system; see proc(5)."""
+    lines = []
+    with suppress(OSError):  # some sandboxes lack the file
+        lines = Path("/proc/self/mountinfo").read_bytes().splitlines()
+    fields = (line.split(b" ")[_MOUNT_POINT_FIELD] for line in lines)
+    return {_ESCAPED_BYTE.sub(lambda match: bytes([int(match[1], 8)]), field) for field in fields}

@@ -1,0 +1,78 @@
+"""A file that is whole, but that the pool cannot use, is named; the files of a new pool are not."""
+
+from __future__ import annotations
+
+import base64
+import codecs
+import json
+import random
+
+import pytest
+from joserfc.jwk import ECKey
+
+from hsm_pool.data_directory import node_settings
+from hsm_pool.node.files import unusable
+from hsm_pool.node.provisioning.layout import NewPool, provision
+
+KEY = ECKey.generate_key("P-256", {"kid": "one"})
+JWK = KEY.as_dict(private=False)
+
+
+def key_set(*keys):
+    return json.dumps({"keys": keys}, indent=1).encode()
+
+
+KEY_SETS = {
+    "plain": (key_set(JWK), ""),
+    "saved on Windows": (codecs.BOM_UTF8 + key_set(JWK).replace(b"\n", b"\r\n"), ""),
+    "UTF-16": (key_set(JWK).decode().encode("utf-16"), ""),
+    "with other keys": (key_set(JWK, JWK | {"use": "enc"}, {"kty": "OKP"}), ""),
+    "trailing comma": (b'{"keys": [\n%s,\n]}' % json.dumps(JWK).encode(), " line "),
+    "PEM": (KEY.as_pem(private=False), "must be a JSON key set"),
+    "one key": (json.dumps(JWK).encode(), 'field "keys"'),
+    "no key": (key_set(), "has no RSA"),
+    "no ID": (key_set(JWK, JWK | {"kid": None}), "keys[1].kid"),
+    "SIG": (key_set(JWK | {"use": "SIG"}), "keys[0].use"),
+    "number": (key_set(JWK | {"x": 1}), "has no RSA"),
+    "empty": (b"", "is empty"),
+}
+
+
+@pytest.fixture
+def pool(tmp_path):
+    provision(tmp_path / "pool", NewPool(attended=False, recoverable_days=7, etcd_binary="/bin/true"))
+    return tmp_path / "pool"
+
+
+def test_each_key_set_is_accepted_or_its_error_is_named(pool, tmp_path):
+    file = tmp_path / "keys.json"
+    settings_file = node_settings.partition_file(pool, 0)
+    authority = {"issuer": "https://authority.example", "keys": str(file), "keys_ca_file": ""}
+    node_settings.write(
+        {settings_file: node_settings.read(settings_file) | {"attestation_authorities": [authority]}}
+    )
+    assert [each.description for each in unusable.named_files(pool)] == [f"{file} is missing"]
+    for name, (content, error) in KEY_SETS.items():
+        file.write_bytes(content)
+        found = [each.description for each in unusable.named_files(pool)]
+        assert [str(file) in each and error in each for each in found] == [True] * bool(error), name
+
+
+def flip_bit_of_der(pem, rng):
+    first, *body, last = pem.splitlines()
+    der = bytearray(base64.b64decode(b"".join(body)))
+    der[rng.randrange(len(der))] ^= 1 << rng.randrange(8)
+    return b"%s\n%s%s\n" % (first, base64.encodebytes(der), last)
+
+
+@pytest.mark.slow
+def test_a_changed_bit_in_any_key_or_certificate_of_a_node_names_that_file(pool, seed):
+    assert unusable.find(pool, []) == []
+    rng = random.Random(seed)
+    files = [file for file in sorted(pool.glob("nodes/1/*/*")) if file.read_bytes().startswith(b"-----BEGIN")]
+    assert len(files) > 20
+    for file in files:
+        intact = file.read_bytes()
+        file.write_bytes(flip_bit_of_der(intact, rng))
+        assert [each.path for each in unusable.identities(pool)] == [file]
+        file.write_bytes(intact)
