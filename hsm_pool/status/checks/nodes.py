@@ -165,10 +165,12 @@ def _restore(observed: Observations, row: PartitionStatus, process: str) -> tupl
     if row.state in {"UNREACHABLE", "STARTING", "HEALING"}:
         return ()  # it is about to serve through the other members, and must then be drained first
     condition = f"if the store member's log reports damaged data in nodes/{row.index}/store:"
-    steps = repairs.replacement(observed, row.index, condition)
     if observed.health.node_conditions.get(row.index) in {None, NodeCondition.DATA_LOST}:
-        return steps
-    # The agent has found no damage. If the cause is a used port, for example, a new member fails too.
+        return repairs.replacement(observed, row.index, condition)
+    # The agent has found no damage. If the cause is a used port, for example, a new member fails too. And
+    # if two members have different data, the one that starts later exits, even if the other is corrupt.
+    condition = f"wait a minute, in which etcd checks that the other two members agree; then, {condition}"
+    steps = repairs.replacement(observed, row.index, condition)
     return tuple(replace(step, manual=Manual.REVIEW) for step in steps)
 
 
