@@ -12,6 +12,7 @@ from types import SimpleNamespace
 import pytest
 
 from hsm_pool.common.health.node_condition import LocalState, NodeCondition, NodeReport, ObstacleKind
+from hsm_pool.node.etcd.disk_rule import Disk, Record, State
 from hsm_pool.node.node_agent import condition_rule, condition_watch, repair_obstacles
 from hsm_pool.node.node_agent.condition_rule import Facts
 from hsm_pool.node.node_agent.condition_watch import ConditionWatch
@@ -20,9 +21,9 @@ from hsm_pool.partition.sandbox.confinement import HeldFiles
 from tests.support.kernel import needs_mounts
 from tests.support.running_pool import until
 from tests.unit.node.node_agent.node_directory import node
-from tests.unit.node.node_agent.test_condition import INTACT
 
 MIB = 1024 * 1024
+INTACT = Disk(State.TRUSTED, 0, Record(0, 5), has_own_machine=False)
 
 
 @pytest.fixture
