@@ -347,7 +347,7 @@ def fail_again_after_repair(site, rng):
 
 
 def mistype_a_patch(site, _):
-    site.use("mhsm up --auto-heal")
+    site.run(f"mhsm up --auto-heal --data-dir {site.directory(0)}")
     assert site.fabric("mhsm-fabric patch 7").returncode == 1
 
     def review(steps):
@@ -358,13 +358,19 @@ def mistype_a_patch(site, _):
 
 
 def restore_a_running_nodes_directory(site, _):
-    """The agent's sandbox then refers to the deleted directory."""
+    """The agent's sandbox and the open audit log then refer to deleted files."""
     site.use("mhsm up --auto-heal")
     node = site.node_directory(1)
     with site.frozen(1):
         copy(node, site.home / "node")
         shutil.rmtree(node)
         copy(site.home / "node", node)
+
+    def begin_new_log(steps):
+        shutil.rmtree(node / "audit")
+        site.use(shlex.join(steps[0]["command"]))
+
+    return {"AUDIT_UNWRITABLE": begin_new_log}
 
 
 def patch_a_faulty_canary(site, _):
@@ -651,7 +657,13 @@ _STATES = (
     State("wrong-backup-key", replace_backup_key, "WRONG_BACKUP_KEY", **_IN_PROCESS),
     State("automatic-repair", await_automatic_repair, "REPAIR_IN_PROGRESS", **_ONE, **_UNATTENDED),
     State("patch-halted", mistype_a_patch, "GOAL_HALTED", **_UNATTENDED),
-    State("node-restored", restore_a_running_nodes_directory, "REPAIR_BLOCKED", **_ONE, **_UNATTENDED),
+    State(
+        "node-restored",
+        restore_a_running_nodes_directory,
+        "AUDIT_UNWRITABLE REPAIR_BLOCKED",
+        **_ONE,
+        **_UNATTENDED,
+    ),
     State("repair-halted", fail_again_after_repair, "REPAIR_HALTED", **_ONE, **_UNATTENDED),
 )
 STATES = {state.name: state for state in _STATES}
