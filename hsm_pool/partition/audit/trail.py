@@ -60,6 +60,7 @@ class AuditTrail:
         self.removals = Removals(self.log, self.history, retention_bytes)
         self.witness = Witness(directory, settings.pool_id, owner_root, self.signer)
         self.origin = origin(settings.pool_id, settings.index, self.log.log_id)
+        self._lacks_records = self._is_behind_its_checkpoint()
         self._settings = settings
         self._root = owner_root
         self._cosign_peer = cosign_peer
@@ -71,6 +72,13 @@ class AuditTrail:
         self._peer_errors: dict[int, str] = {}
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, name="audit-checkpoint", daemon=True)
+
+    def _is_behind_its_checkpoint(self) -> bool:
+        """The peers cannot notice this until the log has grown past that checkpoint, if ever."""
+        if self.history.newest is None:
+            return False
+        checkpoint = self.history.newest.checkpoint
+        return self.log.log_id not in checkpoint.origin or checkpoint.size > self.log.size
 
     def start(self) -> None:
         # A log without a checkpoint looks tampered with, so the first one cannot wait for the thread.
@@ -106,6 +114,8 @@ class AuditTrail:
         errors = [f"partition {index}: {text}" for index, text in sorted(self._peer_errors.items())]
         if errors:
             return f"the audit log is not cosigned (mhsm help trouble): {'; '.join(errors)}"
+        if self._lacks_records:
+            return f"nodes/{self.partition}/audit lacks records that its newest checkpoint covers"
         return ""
 
     def newest_checkpoints(self) -> Sequence[str]:

@@ -363,6 +363,7 @@ def restore_a_running_nodes_directory(site, _):
     node = site.node_directory(1)
     with site.frozen(1):
         copy(node, site.home / "node")
+        shutil.rmtree(site.home / "node/store")
         shutil.rmtree(node)
         copy(site.home / "node", node)
 

@@ -31,7 +31,12 @@ def run_case(parent, case, seed):
         else:
             owner.start()
         owner.restore_health()
-        assert pool.failure_of_audit() == ""
+        failure = pool.failure_of_audit()
+        if failure and case.way == "flipped" and file.name.startswith("checkpoints"):
+            # The pool never uses an old checkpoint again, so only the verification reads it.
+            assert f"partition {NODE}" in failure
+            return "mhsm audit verify reports it"
+        assert failure == "", failure
         if owner.followed:
             return f"finding {' '.join(owner.followed)}"
         return "repaired" if pool.automatic_repairs() else "works"
