@@ -23,6 +23,16 @@ def damaged_image(firmware: Path) -> Path | None:
     return None
 
 
+def has_malformed_state(firmware: Path) -> bool:
+    try:
+        Slots(firmware).active()
+    except OSError:
+        return False  # this user cannot read the file
+    except FirmwareRefused:
+        return True
+    return False
+
+
 def _has_regular_files(image: Path) -> bool:
     # The partition's user can write here, and a pipe or a device would block the supervisor.
     return all(file.is_file() for file in (*image.rglob("*.py"), *image.glob("*.json")))

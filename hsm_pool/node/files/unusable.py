@@ -33,6 +33,7 @@ _Check = Callable[[bytes], str]
 def find(directory: Path, known: Sequence[Damage]) -> list[Damage]:
     """Run all checks, except on the files that are already ``known`` to be damaged."""
     found = [*damage.find_invalid_policies(directory), *named_files(directory), *identities(directory)]
+    found += _firmware_states(directory)
     paths = {each.path for each in known}
     return [each for each in found if each.path not in paths]
 
@@ -119,3 +120,13 @@ def identities(directory: Path) -> list[Damage]:
             assert kind
             found.append(Damage(directory, name, "damaged", kind, Recovery.REQUIRED, error, is_edited=False))
     return found
+
+
+def _firmware_states(directory: Path) -> Iterator[Damage]:
+    for name in table.existing(directory, ["nodes/N/firmware/active.json"]):
+        from hsm_pool.node.files import firmware_images
+
+        if firmware_images.has_malformed_state((directory / name).parent):
+            kind = table.kind_of(name)
+            assert kind
+            yield Damage(directory, name, "damaged", kind, kind.recovery)

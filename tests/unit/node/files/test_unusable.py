@@ -76,3 +76,11 @@ def test_a_changed_bit_in_any_key_or_certificate_of_a_node_names_that_file(pool,
         file.write_bytes(flip_bit_of_der(intact, rng))
         assert [each.path for each in unusable.identities(pool)] == [file]
         file.write_bytes(intact)
+
+
+@pytest.mark.parametrize(("field", "is_named"), [("version", False), ("versiom", True)])
+def test_a_firmware_state_with_a_changed_field_is_named(pool, field, is_named):
+    file = pool / "nodes/1/firmware/active.json"
+    file.parent.mkdir(exist_ok=True)
+    file.write_text(json.dumps({field: 0}))
+    assert [each.path for each in unusable.find(pool, [])] == [file] * is_named
