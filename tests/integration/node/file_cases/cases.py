@@ -36,9 +36,7 @@ FILES = [
     *_of_node("partition/incarnation", "partition/head", changes=True),
     *_of_node("store/member/snap/db", "store/member/wal/*.wal", changes=True),
     *_of_node("store/member/snap/*.snap"),
-    *_of_node(
-        "firmware/root.json", "firmware/floor", "firmware/images/*/hsm_pool/limits.py", needs_history=True
-    ),
+    *_of_node("firmware/floor", "firmware/images/*/hsm_pool/limits.py", needs_history=True),
     *_of_node("firmware/active.json", "admission.json", changes=True, needs_history=True),
     *map(File, (TOKEN_KEYS, AUTHORITY_KEYS, AUTHORITY_CA)),
 ]

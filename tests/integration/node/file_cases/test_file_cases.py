@@ -56,7 +56,8 @@ def parent(tmp_path_factory):
 def test_each_kind_of_file_of_a_node_has_cases():
     names = [file.pattern.removeprefix("pool/") for file in FILES if file.pattern.startswith(NODE_DIRECTORY)]
     kinds = {kind for kind in table.KINDS if any(each.startswith("nodes/N/") for each in kind.patterns)}
-    assert set(map(table.kind_of, names)) == kinds
+    # A node has this kind only with an owner's firmware repository, or on three machines.
+    assert kinds - set(map(table.kind_of, names)) == {table.kind_of("nodes/1/firmware/root.json")}
 
 
 @pytest.mark.pool
