@@ -33,10 +33,12 @@ def _parse_partitions(
 
 
 def _parse_released_partition(
-    context: click.Context, parameter: click.Parameter, value: str | None
+    context: click.Context, parameter: click.Parameter, value: Any
 ) -> int | str | None:
-    if value is None or value == "next-request":
-        return value
+    if value is None:
+        return None
+    if value == "next-request":
+        return "next-request"
     return int(_PARTITION.convert(value, parameter, context))
 
 
