@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import json
 import os
 import signal
 import subprocess
@@ -18,8 +17,9 @@ from hsm_pool.testing.calls import Calls
 from hsm_pool.testing.managed_hsm import Chaos
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
 from hsm_pool.tools.harness.local_pool import serves
+from tests.chaos.hold_commands import run
 from tests.selection import default_cases
-from tests.support.running_pool import mhsm, until
+from tests.support.running_pool import until
 
 pytestmark = [
     pytest.mark.pool,
@@ -52,13 +52,6 @@ def chaos(testing_pool, notes):
     chaos = Chaos(testing_pool, notes.append)
     yield chaos
     chaos.heal()
-
-
-def run(directory, line, code=0):
-    """Return the command's JSON, which is on standard error after a failure."""
-    done = mhsm(*line.split(), "--json", "--data-dir", str(directory), check=False)
-    assert done.returncode == code, done.stdout + done.stderr
-    return json.loads(done.stdout or done.stderr.splitlines()[-1])
 
 
 def sign_at(pool, partition):

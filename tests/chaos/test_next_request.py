@@ -22,7 +22,7 @@ from hsm_pool.testing.managed_hsm import Chaos, ManagedHSM
 from hsm_pool.tools.chaos.faults.holds import HoldFailed
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
 from mhsm.crypto.v1 import crypto_pb2, crypto_pb2_grpc
-from tests.chaos.test_hold_traps import run
+from tests.chaos.hold_commands import run
 from tests.support.running_pool import until
 from tests.support.stock_grpc import published_channel
 
