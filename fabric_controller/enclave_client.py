@@ -39,7 +39,7 @@ METADATA_BYTES_MAX: Final = 4096
 REPLY_REFUSED: Final = "REPLY_REFUSED"
 """Error code for a response that violates the API contract. All other codes are gRPC status codes."""
 
-AUTO_HEAL_OFF: Final = "UNSPECIFIED"
+AUTO_HEAL_OFF: Final = "OFF"
 
 _FIRMWARE_FAILURES: Final = {
     enclave_pb2.FirmwareFailure.Value(f"FIRMWARE_FAILURE_{each}"): each for each in FirmwareFailure
@@ -126,8 +126,8 @@ class EnclaveClient:
         self._threads = ThreadPoolExecutor(len(self._channels))
         self._accepts_state = dict.fromkeys(self._channels, False)
         """Whether each partition accepts the state of automatic healing. Firmware of 1.7 does not."""
-        self._accepts_halt = dict.fromkeys(self._channels, True)
-        """False once a partition has rejected the field ``goal_halted``, as firmware of 1.8 does."""
+        self._accepts_additions = dict.fromkeys(self._channels, True)
+        """False once a partition has rejected ``goal_halted`` or the state OFF, as firmware of 1.8 does."""
 
     def __enter__(self) -> Self:
         return self
@@ -158,7 +158,7 @@ class EnclaveClient:
         request = enclave_pb2.GetStatusRequest()
         if auto_heal_state and self._accepts_state[index]:
             request.healing = enclave_pb2.HealingState.Value(f"HEALING_STATE_{auto_heal_state}")
-            request.goal_halted = goal_halted and self._accepts_halt[index]
+            request.goal_halted = goal_halted
         try:
             reply = self._get_status(request, index, deadline)
             healthy = reply.healthy if reply.HasField("healthy") else self._check_health(index, deadline)
@@ -166,20 +166,23 @@ class EnclaveClient:
         except EnclaveError as error:
             # It may be restarting with other firmware.
             self._accepts_state[index] = False
-            self._accepts_halt[index] = True
+            self._accepts_additions[index] = True
             return Failure(error.code)
         self._accepts_state[index] |= bool(status.conditions)
         return status
 
     def _get_status(self, request: enclave_pb2.GetStatusRequest, index: int, deadline: float) -> Any:
-        try:
-            return _reply(self._stubs[index].GetStatus, request, CALL_SECONDS)
-        except EnclaveError as error:
-            if not request.goal_halted or error.code != grpc.StatusCode.INVALID_ARGUMENT.name:
-                raise
-        self._accepts_halt[index] = False
-        request.goal_halted = False
-        return _reply(self._stubs[index].GetStatus, request, deadline - time.monotonic())
+        older = enclave_pb2.GetStatusRequest()
+        if request.healing != enclave_pb2.HEALING_STATE_OFF:
+            older.healing = request.healing
+        if request != older and self._accepts_additions[index]:
+            try:
+                return _reply(self._stubs[index].GetStatus, request, CALL_SECONDS)
+            except EnclaveError as error:
+                if error.code != grpc.StatusCode.INVALID_ARGUMENT.name:
+                    raise
+            self._accepts_additions[index] = False
+        return _reply(self._stubs[index].GetStatus, older, deadline - time.monotonic())
 
     def _check_health(self, index: int, deadline: float) -> bool:
         """Return whether a partition passes a gRPC health check.

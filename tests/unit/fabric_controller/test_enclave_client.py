@@ -640,19 +640,23 @@ def test_only_firmware_that_reports_conditions_gets_the_state_of_healing(
     assert [bool(request) for request in requests] == [False, reports_conditions]
 
 
-def test_firmware_that_rejects_the_halted_goal_is_polled_without_it(partitions, tmp_path):
+@pytest.mark.parametrize(("state", "goal_halted"), [("OTHER_WORK", True), ("OFF", False)])
+def test_firmware_that_rejects_a_newer_request_is_polled_with_the_older(
+    partitions, tmp_path, state, goal_halted
+):
     response = enclave_pb2.GetStatusResponse.FromString(_status_bytes())
     response.first_peer_condition = enclave_pb2.NODE_CONDITION_HEALTHY
-    halted = []
+    rejected = []
 
-    def respond(request, context):
-        halted.append(enclave_pb2.GetStatusRequest.FromString(request).goal_halted)
-        if halted[-1]:
+    def respond(data, context):
+        request = enclave_pb2.GetStatusRequest.FromString(data)
+        rejected.append(request.goal_halted or request.healing == enclave_pb2.HEALING_STATE_OFF)
+        if rejected[-1]:
             context.abort(grpc.StatusCode.INVALID_ARGUMENT, "unknown field")
         return response.SerializeToString()
 
     ports = [partitions.start(respond), partitions.start(_respond_with(_status_bytes()))]
     with EnclaveClient(parse(_settings_text(partitions.authority, ports, tmp_path))) as client:
         for _ in range(3):
-            assert client.get_status_of_all("OTHER_WORK", goal_halted=True)[0].conditions
-    assert halted == [False, True, False, False]
+            assert client.get_status_of_all(state, goal_halted=goal_halted)[0].conditions
+    assert rejected == [False, True, False, False]

@@ -8,6 +8,7 @@ import random
 import pytest
 
 from fabric_controller import repair_rule
+from fabric_controller.enclave_client import AUTO_HEAL_OFF
 from fabric_controller.observe import (
     Condition,
     Failure,
@@ -115,7 +116,7 @@ def test_the_packages_agree_on_the_enums_and_the_marker():
     states = {
         name.removeprefix("HEALING_STATE_") for name, number in enclave_pb2.HealingState.items() if number
     }
-    assert states == set(Healing) == set(HEALING_STATES)
+    assert states - {AUTO_HEAL_OFF} == set(Healing) == set(HEALING_STATES)
     failures = {name.removeprefix("FIRMWARE_FAILURE_") for name in enclave_pb2.FirmwareFailure.keys()}  # noqa: SIM118
     assert failures == {*FirmwareFailure, "UNSPECIFIED", "INVALID_POLICY"}
     assert f"fabric/{AUTO_HEAL_FILE}" == auto_heal.FILE

@@ -26,7 +26,9 @@ class EnclaveService:
 
     def GetStatus(self, request: enclave_pb2.GetStatusRequest, call: Call) -> enclave_pb2.GetStatusResponse:
         view = self._commands.view()
-        state = request.healing if request.HasField("healing") else None
+        state: int | None = request.healing or None
+        if state == enclave_pb2.HEALING_STATE_OFF:
+            state = enclave_pb2.HEALING_STATE_UNSPECIFIED  # as the status has always shown it
         first, second = self._commands.exchange_conditions(state, goal_halted=request.goal_halted)
         return enclave_pb2.GetStatusResponse(
             state=_state(view.state),

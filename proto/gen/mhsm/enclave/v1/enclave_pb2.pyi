@@ -227,6 +227,8 @@ class _HealingStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_HealingS
     """A node has the condition NEEDS_OPERATOR, hangs with unconfirmed firmware, or could not be replaced."""
     HEALING_STATE_CONTROLLER_SILENT: _HealingState.ValueType  # 12
     """Automatic healing was on when the controller last polled, but that is not recent. No controller sends this."""
+    HEALING_STATE_OFF: _HealingState.ValueType  # 13
+    """Automatic healing is off. Only a controller sends this, and firmware of 1.8 and earlier rejects it."""
 
 class HealingState(_HealingState, metaclass=_HealingStateEnumTypeWrapper):
     """What automatic healing is doing, or why it starts no repair."""
@@ -257,6 +259,8 @@ HEALING_STATE_NEEDS_OPERATOR: HealingState.ValueType  # 11
 """A node has the condition NEEDS_OPERATOR, hangs with unconfirmed firmware, or could not be replaced."""
 HEALING_STATE_CONTROLLER_SILENT: HealingState.ValueType  # 12
 """Automatic healing was on when the controller last polled, but that is not recent. No controller sends this."""
+HEALING_STATE_OFF: HealingState.ValueType  # 13
+"""Automatic healing is off. Only a controller sends this, and firmware of 1.8 and earlier rejects it."""
 Global___HealingState: _TypeAlias = HealingState  # noqa: Y015
 
 @_typing.final
@@ -276,16 +280,14 @@ class GetStatusRequest(_message.Message):
     def __init__(
         self,
         *,
-        healing: Global___HealingState.ValueType | None = ...,
+        healing: Global___HealingState.ValueType = ...,
         goal_halted: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_healing", b"_healing", "healing", b"healing"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_healing", b"_healing", "goal_halted", b"goal_halted", "healing", b"healing"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["goal_halted", b"goal_halted", "healing", b"healing"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType__healing: _TypeAlias = _typing.Literal["healing"]  # noqa: Y015
-    _WhichOneofArgType__healing: _TypeAlias = _typing.Literal["_healing", b"_healing"]  # noqa: Y015
-    def WhichOneof(self, oneof_group: _WhichOneofArgType__healing) -> _WhichOneofReturnType__healing | None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___GetStatusRequest: _TypeAlias = GetStatusRequest  # noqa: Y015
 
