@@ -25,6 +25,13 @@ from hsm_pool.node.files.table import Kind, Recovery
 TOKEN_ISSUER_FILE: Final = Kind(Recovery.REQUIRED, ())
 ATTESTATION_AUTHORITY_FILE: Final = Kind(Recovery.REQUIRED, (), otherwise="get it from the authority")
 EXTERNAL_STORE_FILE: Final = Kind(Recovery.REQUIRED, (), otherwise="get it from the etcd cluster's owner")
+_FIRMWARE_FLOOR: Final = Kind(
+    Recovery.REQUIRED,
+    (),
+    otherwise="write the number from another node's file into it; "
+    "if that number is the same, restore active.json instead",
+)
+"""A floor that is too high is never reissued, because it may be correct and the firmware too old (G5)."""
 _FILE_BYTES_MAX: Final = 4 * limits.TOKEN_KEYS_BYTES_MAX
 _Check = Callable[[bytes], str]
 """Returns why the content of a file is invalid, or ""."""
@@ -34,6 +41,7 @@ def find(directory: Path, known: Sequence[Damage]) -> list[Damage]:
     """Run all checks, except on the files that are already ``known`` to be damaged."""
     found = [*damage.find_invalid_policies(directory), *named_files(directory), *identities(directory)]
     found += _firmware_states(directory)
+    found += _firmware_floors(directory)
     paths = {each.path for each in known}
     return [each for each in found if each.path not in paths]
 
@@ -130,3 +138,12 @@ def _firmware_states(directory: Path) -> Iterator[Damage]:
             kind = table.kind_of(name)
             assert kind
             yield Damage(directory, name, "damaged", kind, kind.recovery)
+
+
+def _firmware_floors(directory: Path) -> Iterator[Damage]:
+    for name in table.existing(directory, ["nodes/N/firmware/floor"]):
+        from hsm_pool.node.files import firmware_images
+
+        if error := firmware_images.floor_error((directory / name).parent):
+            kind = _FIRMWARE_FLOOR
+            yield Damage(directory, name, "damaged", kind, kind.recovery, error, is_edited=False)

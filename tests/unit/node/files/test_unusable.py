@@ -13,6 +13,9 @@ from joserfc.jwk import ECKey
 from hsm_pool.data_directory import node_settings
 from hsm_pool.node.files import unusable
 from hsm_pool.node.provisioning.layout import NewPool, provision
+from hsm_pool.partition.firmware.image import SECURITY_VERSION, Manifest
+from hsm_pool.partition.firmware.measurement import MANIFEST
+from hsm_pool.partition.firmware.slots import INSTALLED, Slots
 
 KEY = ECKey.generate_key("P-256", {"kid": "one"})
 JWK = KEY.as_dict(private=False)
@@ -84,3 +87,17 @@ def test_a_firmware_state_with_a_changed_field_is_named(pool, field, is_named):
     file.parent.mkdir(exist_ok=True)
     file.write_text(json.dumps({field: 0}))
     assert [each.path for each in unusable.find(pool, [])] == [file] * is_named
+
+
+@pytest.mark.parametrize("excess", [-1, 0, 1])
+@pytest.mark.parametrize(("version", "security_version"), [(INSTALLED, SECURITY_VERSION), (7, 4)])
+def test_a_floor_above_the_active_firmware_is_named_but_not_reissued(pool, version, security_version, excess):
+    file = pool / "nodes/1/firmware/floor"
+    slots = Slots(file.parent)
+    slots.revert(version)
+    if image := slots.path(version):
+        image.mkdir(parents=True)
+        (image / MANIFEST).write_bytes(Manifest(version, security_version).serialise())
+    file.write_text(str(security_version + excess))
+    found = unusable.find(pool, [])
+    assert [(each.path, each.is_reissued) for each in found] == [(file, False)] * (excess > 0)
