@@ -660,3 +660,18 @@ def test_firmware_that_rejects_a_newer_request_is_polled_with_the_older(
         for _ in range(3):
             assert client.get_status_of_all(state, goal_halted=goal_halted)[0].conditions
     assert rejected == [False, True, False, False]
+
+
+def test_another_error_does_not_make_firmware_count_as_older(partitions, tmp_path):
+    response = enclave_pb2.GetStatusResponse.FromString(_status_bytes())
+    response.first_peer_condition = enclave_pb2.NODE_CONDITION_HEALTHY
+
+    def respond(data, context):
+        if enclave_pb2.GetStatusRequest.FromString(data).goal_halted:
+            context.abort(grpc.StatusCode.RESOURCE_EXHAUSTED, "busy")
+        return response.SerializeToString()
+
+    ports = [partitions.start(respond), partitions.start(_respond_with(_status_bytes()))]
+    with EnclaveClient(parse(_settings_text(partitions.authority, ports, tmp_path))) as client:
+        client.get_status_of_all("OTHER_WORK", goal_halted=True)
+        assert client.get_status_of_all("OTHER_WORK", goal_halted=True)[0] == Failure("RESOURCE_EXHAUSTED")

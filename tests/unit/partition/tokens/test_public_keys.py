@@ -45,8 +45,9 @@ def test_a_key_set_must_not_exceed_the_size_limit():
 def test_a_malformed_key_set_is_not_read_as_an_empty_one():
     """An empty set would replace the cached keys."""
     assert parse_key_set(b'{"keys": []}') == {}
-    with pytest.raises(KeysUnavailable):
-        parse_key_set(b'{"keys": {}}')
+    for content in (b'{"keys": {}}', b'{"keys": [7]}'):
+        with pytest.raises(KeysUnavailable):
+            parse_key_set(content)
 
 
 @pytest.mark.filterwarnings("ignore:Key size")
