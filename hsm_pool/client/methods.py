@@ -343,11 +343,15 @@ class BaseMethods:
     def _add_fault(self, call: Call[testing_pb2.Fault]) -> testing_pb2.Fault:
         requested = call.request.fault
         fault = self._run(call)
-        for field in ("skip", "name", "response_latency_ms"):
-            if getattr(requested, field) and not getattr(fault, field):
-                # Older firmware dropped the field, so the fault would do something else than requested.
-                self._run(testing_calls.clear_faults(fault.id))
-                raise VersionsDiffer(f"the pool does not support a fault's {field}: upgrade it first")
+        dropped = ""
+        if (requested.skip or requested.name) and not (fault.skip or fault.name):
+            dropped = "skip and name"
+        elif requested.response_latency_ms and not fault.response_latency_ms:
+            dropped = "response latency"
+        if dropped:
+            # Older firmware dropped the fields, so the fault would not do what was requested.
+            self._run(testing_calls.clear_faults(fault.id))
+            raise VersionsDiffer(f"the pool does not support a fault's {dropped}: upgrade it first")
         return fault
 
     def fail_back_vault(self, name: str) -> bool:

@@ -13,6 +13,8 @@ from tests.upgrade.released import CURRENT, VERSION_1_3, Program
 pytestmark = pytest.mark.slow
 
 SCRIPT = str(Path(__file__).with_name("call_forms.py"))
+ADDED_FIELDS = ("response_latency",)
+"""The error for an unknown keyword lists a method's fields, including those that 1.3 did not have."""
 
 
 def test_every_call_form_has_the_same_outcome(program_of: Callable[..., Program]) -> None:
@@ -23,4 +25,7 @@ def test_every_call_form_has_the_same_outcome(program_of: Callable[..., Program]
     for form, outcome in old["outcomes"].items():
         if form.endswith((": required", " is valid")):
             assert outcome[-1].startswith(("returns", "raises VersionsDiffer")), form
-        assert new["outcomes"][form] == outcome, form
+        found = new["outcomes"][form]
+        for field in ADDED_FIELDS:
+            found = [line.replace(f" {field},", "") for line in found]
+        assert found == outcome, form

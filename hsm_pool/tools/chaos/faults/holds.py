@@ -49,7 +49,9 @@ def check_partitions(fault: Fault, partitions: Sequence[int | str]) -> None:
     count = fault.scope.selectable_nodes
     for index in partitions:
         if index not in (LAST_USED, NEXT_REQUEST) and (type(index) is not int or index not in PARTITIONS):
-            raise ValueError(f"partition must be 0, 1, 2, {NEXT_REQUEST!r} or {LAST_USED!r}, got {index!r}")
+            raise ValueError(
+                f"partition must be 0, 1 or 2, or {LAST_USED!r} or {NEXT_REQUEST!r}, got {index!r}"
+            )
     if partitions and not len(partitions) == len(set(partitions)) == count:
         expected = ("no partition", "one partition", "two different partitions")[count]
         raise ValueError(f"{fault.name} takes {expected}")
