@@ -240,7 +240,7 @@ KINDS: Final = (
         checks.json_header,
         otherwise="stop the pool and move that directory away, to begin a new log (mhsm help audit)",
     ),
-    Kind(Recovery.REQUIRED, ("nodes/N/audit/checkpoints-*.jsonl",)),  # mhsm audit verify reports damage
+    Kind(Recovery.REQUIRED, ("nodes/N/audit/checkpoints-*.jsonl",)),  # the partition reports damage
     Kind(
         Recovery.REQUIRED,
         ("nodes/N/firmware/active.json",),

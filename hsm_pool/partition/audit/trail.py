@@ -22,10 +22,12 @@ from hsm_pool.errors import AuditUnavailable, MHSMError
 from hsm_pool.partition.attestation.evidence import Attester
 from hsm_pool.partition.audit import files
 from hsm_pool.partition.audit.checkpoint import CheckpointInvalid, Note, Signer, SignerKey, origin
+from hsm_pool.partition.audit.checkpoint_scan import CheckpointScan
 from hsm_pool.partition.audit.history import CheckpointHistory
 from hsm_pool.partition.audit.log import AuditLog
 from hsm_pool.partition.audit.record import own_record
 from hsm_pool.partition.audit.removal import Removals
+from hsm_pool.partition.audit.signers import Signers
 from hsm_pool.partition.audit.tree import Forgotten
 from hsm_pool.partition.audit.witness import CosignPeer, Witness
 from mhsm.peer.v1 import peer_pb2
@@ -61,6 +63,8 @@ class AuditTrail:
         self.witness = Witness(directory, settings.pool_id, owner_root, self.signer)
         self.origin = origin(settings.pool_id, settings.index, self.log.log_id)
         self._lacks_records = self._is_behind_its_checkpoint()
+        signers = Signers(settings.pool_id, owner_root)
+        self._scan = CheckpointScan(directory, self.origin, settings.index, signers)
         self._settings = settings
         self._root = owner_root
         self._cosign_peer = cosign_peer
@@ -108,7 +112,7 @@ class AuditTrail:
                 self._pending.popleft()
 
     def failure(self) -> str:
-        """Return the reason that the log cannot be written or cosigned, or "" if it is healthy."""
+        """Return the reason that the log cannot be written, cosigned or verified, or "" if it is healthy."""
         if self.log.failure:
             return f"the audit log cannot be written: {self.log.failure}"
         errors = [f"partition {index}: {text}" for index, text in sorted(self._peer_errors.items())]
@@ -116,6 +120,8 @@ class AuditTrail:
             return f"the audit log is not cosigned (mhsm help trouble): {'; '.join(errors)}"
         if self._lacks_records:
             return f"nodes/{self.partition}/audit lacks records that its newest checkpoint covers"
+        if self._scan.damaged_file:
+            return f"nodes/{self.partition}/audit/{self._scan.damaged_file} has a damaged checkpoint"
         return ""
 
     def newest_checkpoints(self) -> Sequence[str]:
@@ -148,6 +154,7 @@ class AuditTrail:
         self.log.check_files(self.history.lost_file())
         if self.log.is_lost:
             return  # a checkpoint would vouch for records that no file has
+        self._scan.step()
         self._flush_pending()
         try:
             self._checkpoint()

@@ -15,22 +15,14 @@ import bisect
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
 
 from cryptography import x509
 
 from hsm_pool.common.audit.audit_export import PEERS_AFTER
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.partition.audit import files, lost_logs
-from hsm_pool.partition.audit.checkpoint import (
-    FIRST_PREVIOUS,
-    Checkpoint,
-    CheckpointInvalid,
-    Note,
-    SignerKey,
-    origin,
-    signer_of,
-)
+from hsm_pool.partition.audit.checkpoint import Checkpoint, CheckpointInvalid, Note, SignerKey, origin
+from hsm_pool.partition.audit.checkpoint_lines import CheckpointLines
 from hsm_pool.partition.audit.comparison import Comparison
 from hsm_pool.partition.audit.cosignatures import Cosignatures
 from hsm_pool.partition.audit.files import Unreadable
@@ -265,17 +257,14 @@ class Verifier:
 
     def _checkpoints(self, report: LogReport, directory: Path, name: str) -> list[Checkpoint]:
         """Return a log's checkpoints after checking that each is signed and follows the previous one."""
-        checkpoints: list[Checkpoint] = []
-        cosigned: set[int] = set()
+        lines = CheckpointLines(name, report.partition, self._signers, self._cosignatures)
         for path in files.list_files(directory, files.CHECKPOINTS):
             for line in files.read_lines(path):
-                try:
-                    self._checkpoint_line(
-                        files.parse(line, path.name), name, report.partition, checkpoints, cosigned
-                    )
-                except (CheckpointInvalid, Unreadable, KeyError, TypeError) as error:
-                    self._add_finding(report.partition, f"{path.name}: {error}")
-        report.checkpoints, report.cosigned = len(checkpoints), len(cosigned)
+                if error := lines.error_in(line, path.name):
+                    self._add_finding(report.partition, error)
+        checkpoints = lines.found
+        report.checkpoints = len(checkpoints)
+        report.cosigned = len(lines.cosigned)
         if checkpoints:
             report.first_checkpoint = checkpoints[0].number
         else:
@@ -298,52 +287,6 @@ class Verifier:
                 self._add_finding(
                     partition, f"{anchor.source} holds a different version of checkpoint {number}"
                 )
-
-    def _checkpoint_line(
-        self,
-        value: dict[str, Any],
-        name: str,
-        partition: int,
-        found: list[Checkpoint],
-        cosigned: set[int],
-    ) -> None:
-        if "checkpoint" in value:
-            note = Note.parse(value["checkpoint"])
-            checkpoint = note.checkpoint
-            if checkpoint.origin != name:
-                raise CheckpointInvalid(f"checkpoint {checkpoint.number} belongs to another log")
-            if found:
-                checkpoint.check_follows(found[-1])
-            elif checkpoint.number == 1 and checkpoint.previous != FIRST_PREVIOUS:
-                raise CheckpointInvalid("the first checkpoint must not refer to a previous checkpoint")
-            found.append(checkpoint)
-            self._signers.check_note(note, partition)
-            self._cosignatures.add_signer(partition, self._signers.key_for_line(note.signatures[0]))
-        elif "cosignatures" in value:
-            if not found or value["number"] != found[-1].number:
-                raise CheckpointInvalid(
-                    "a cosignature line must come after the checkpoint that it signs, and before the next one"
-                )
-            self._check_cosignatures(found[-1], value["cosignatures"], partition)
-            if value["cosignatures"]:
-                cosigned.add(found[-1].number)
-        elif "signer" in value:
-            # A live log may have gained signers since the keys were collected.
-            self._signers.trust(SignerKey.from_document(value["signer"]))
-        else:
-            raise CheckpointInvalid(
-                'each line of a checkpoint file must have a "checkpoint", "cosignatures" or "signer" field'
-            )
-
-    def _check_cosignatures(self, checkpoint: Checkpoint, lines: Any, partition: int) -> None:
-        if not isinstance(lines, list) or not all(isinstance(line, str) for line in lines):
-            raise CheckpointInvalid("cosignatures must be a list of strings")
-        for line in lines:
-            if signer_of(line).startswith(f"{self._pool_id}/partition/{partition}/"):
-                raise CheckpointInvalid("a partition has cosigned its own checkpoint")
-            key = self._signers.key_for_line(line)
-            key.verify_cosignature(checkpoint, line)
-            self._cosignatures.add_cosignature(checkpoint, key)
 
     def _verify_records(
         self, report: LogReport, paths: list[Path], roots: list[Anchor], comparison: Comparison

@@ -31,12 +31,11 @@ def run_case(parent, case, seed):
         else:
             owner.start()
         owner.restore_health()
-        failure = pool.failure_of_audit()
-        if failure and case.way == "flipped" and file.name.startswith("checkpoints"):
-            # The pool never uses an old checkpoint again, so only the verification reads it.
-            assert f"partition {NODE}" in failure
-            return "mhsm audit verify reports it"
-        assert failure == "", failure
+        if pool.failure_of_audit():
+            # A partition reads its old checkpoints in the background, after it has begun to serve.
+            until(lambda: pool.report().findings, 60, "a finding about the audit log")
+            owner.restore_health()
+            assert pool.failure_of_audit() == ""
         if owner.followed:
             return f"finding {' '.join(owner.followed)}"
         return "repaired" if pool.automatic_repairs() else "works"
@@ -56,8 +55,7 @@ def parent(tmp_path_factory):
 def test_each_kind_of_file_of_a_node_has_cases():
     names = [file.pattern.removeprefix("pool/") for file in FILES if file.pattern.startswith(NODE_DIRECTORY)]
     kinds = {kind for kind in table.KINDS if any(each.startswith("nodes/N/") for each in kind.patterns)}
-    # A node has this kind only with an owner's firmware repository, or on three machines.
-    assert kinds - set(map(table.kind_of, names)) == {table.kind_of("nodes/1/firmware/root.json")}
+    assert kinds <= set(map(table.kind_of, names))
 
 
 @pytest.mark.pool
