@@ -32,6 +32,7 @@ _FIRMWARE_FLOOR: Final = Kind(
     "if that number is the same, restore active.json instead",
 )
 """A floor that is too high is never reissued, because it may be correct and the firmware too old (G5)."""
+_FIRMWARE_ROOT: Final = Kind(Recovery.REQUIRED, (), otherwise="copy the same file from another node")
 _FILE_BYTES_MAX: Final = 4 * limits.TOKEN_KEYS_BYTES_MAX
 _Check = Callable[[bytes], str]
 """Returns why the content of a file is invalid, or ""."""
@@ -39,9 +40,7 @@ _Check = Callable[[bytes], str]
 
 def find(directory: Path, known: Sequence[Damage]) -> list[Damage]:
     """Run all checks, except on the files that are already ``known`` to be damaged."""
-    found = [*damage.find_invalid_policies(directory), *named_files(directory), *identities(directory)]
-    found += _firmware_states(directory)
-    found += _firmware_floors(directory)
+    found = [*damage.find_invalid_policies(directory), *named_files(directory), *node_files(directory)]
     paths = {each.path for each in known}
     return [each for each in found if each.path not in paths]
 
@@ -116,9 +115,13 @@ def _private_key_error(content: bytes) -> str:
     return identity_files.private_key_error(content)
 
 
-def identities(directory: Path) -> list[Damage]:
-    """Check the keys and certificates of the nodes. A process reads them only when it starts."""
-    found = []
+def node_files(directory: Path) -> list[Damage]:
+    """Check the files of the nodes that a process reads only when it starts, or for a patch."""
+    checks = (_identities, _firmware_states, _firmware_floors, _firmware_roots)
+    return [each for check in checks for each in check(directory)]
+
+
+def _identities(directory: Path) -> Iterator[Damage]:
     for node in table.existing(directory, ["nodes/N/pki"]):
         from hsm_pool.node.files import identity_files
 
@@ -126,8 +129,7 @@ def identities(directory: Path) -> list[Damage]:
             name = str(path.relative_to(directory))
             kind = table.kind_of(name)
             assert kind
-            found.append(Damage(directory, name, "damaged", kind, Recovery.REQUIRED, error, is_edited=False))
-    return found
+            yield Damage(directory, name, "damaged", kind, Recovery.REQUIRED, error, is_edited=False)
 
 
 def _firmware_states(directory: Path) -> Iterator[Damage]:
@@ -146,4 +148,14 @@ def _firmware_floors(directory: Path) -> Iterator[Damage]:
 
         if error := firmware_images.floor_error((directory / name).parent):
             kind = _FIRMWARE_FLOOR
+            yield Damage(directory, name, "damaged", kind, kind.recovery, error, is_edited=False)
+
+
+def _firmware_roots(directory: Path) -> Iterator[Damage]:
+    for name in table.existing(directory, ["nodes/N/firmware/root.json"]):
+        from hsm_pool.node.files import firmware_root
+
+        _, error = _inspect(directory / name, firmware_root.error_in)
+        if error:
+            kind = _FIRMWARE_ROOT
             yield Damage(directory, name, "damaged", kind, kind.recovery, error, is_edited=False)

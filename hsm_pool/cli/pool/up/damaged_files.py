@@ -85,7 +85,7 @@ def check_before_start(directory: Path, accepted: Sequence[Path]) -> Losses:
     if reissued := [each for each in found if each.is_reissued]:
         warn(f"{damage.describe(reissued)}; reissuing")
     paths = {each.path for each in found}
-    invalid = [each for each in unusable.identities(directory) if each.path not in paths]
+    invalid = [each for each in unusable.node_files(directory) if each.path not in paths]
     _warn_of_damage(directory, [each for each in (*found, *invalid) if not each.is_reissued])
     return losses
 

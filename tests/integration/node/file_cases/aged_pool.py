@@ -27,6 +27,7 @@ from tests.support.loopback_machines import ALL, copy
 from tests.support.running_pool import until
 
 _ISSUER = {"issuer": "https://issuer.example", "audience": "https://managedhsm.azure.net"}
+_FIRMWARE_KEYS = "firmware-keys"
 _PRINCIPAL = "11111111-1111-1111-1111-111111111111"
 
 
@@ -56,7 +57,10 @@ class AgedPool(OneMachine):
 
     def _prepare(self, *, with_history):
         shutil.rmtree(self.root, ignore_errors=True)
-        self.use(f"mhsm up --activate --auto-heal {self._write_named_files()}")
+        options = self._write_named_files()
+        if with_history:
+            options += f" --firmware-repository {self._create_repository()}"
+        self.use(f"mhsm up --activate --auto-heal {options}")
         self.create_key("first")
         if with_history:
             self._patch_and_replace()
@@ -95,8 +99,15 @@ class AgedPool(OneMachine):
         authorities = "--attestation-authority first.json --attestation-authority second.json"
         return f"--token-issuer issuer.json --administrator {_PRINCIPAL} {authorities}"
 
+    def _create_repository(self):
+        repository = self.root / "named/repository"
+        keys = self.root / _FIRMWARE_KEYS
+        self.run(f"mhsm firmware new-repository --output {repository} --keys-output {keys}")
+        return repository
+
     def _patch_and_replace(self):
-        self.use(f"mhsm fabric patch {release(self.operator)}")
+        version = release(self.operator, "--keys", str(self.root / _FIRMWARE_KEYS))
+        self.use(f"mhsm fabric patch {version}")
         self.replace(NODE)
 
     def _pass_snapshot(self):

@@ -21,7 +21,7 @@ class File(NamedTuple):
     changes: bool = False
     """Whether the pool rewrites the file, so that an older copy differs."""
     needs_history: bool = False
-    """Whether the file exists only after a patch or a replacement."""
+    """Whether the file exists only in a pool that has its owner's firmware, and has replaced a node."""
 
 
 def _of_node(*names, **options):
@@ -37,6 +37,7 @@ FILES = [
     *_of_node("store/member/snap/db", "store/member/wal/*.wal", changes=True),
     *_of_node("store/member/snap/*.snap"),
     *_of_node("firmware/floor", "firmware/images/*/hsm_pool/limits.py", needs_history=True),
+    *_of_node("firmware/root.json", needs_history=True),
     *_of_node("firmware/active.json", "admission.json", changes=True, needs_history=True),
     *map(File, (TOKEN_KEYS, AUTHORITY_KEYS, AUTHORITY_CA)),
 ]

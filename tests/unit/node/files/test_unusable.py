@@ -13,9 +13,11 @@ from joserfc.jwk import ECKey
 from hsm_pool.data_directory import node_settings
 from hsm_pool.node.files import unusable
 from hsm_pool.node.provisioning.layout import NewPool, provision
+from hsm_pool.node.provisioning.pool_firmware import first_root, pin_root
 from hsm_pool.partition.firmware.image import SECURITY_VERSION, Manifest
 from hsm_pool.partition.firmware.measurement import MANIFEST
 from hsm_pool.partition.firmware.slots import INSTALLED, Slots
+from hsm_pool.tools.firmware_repository import Repository, generate_keys
 
 KEY = ECKey.generate_key("P-256", {"kid": "one"})
 JWK = KEY.as_dict(private=False)
@@ -77,7 +79,7 @@ def test_a_changed_bit_in_any_key_or_certificate_of_a_node_names_that_file(pool,
     for file in files:
         intact = file.read_bytes()
         file.write_bytes(flip_bit_of_der(intact, rng))
-        assert [each.path for each in unusable.identities(pool)] == [file]
+        assert [each.path for each in unusable.node_files(pool)] == [file]
         file.write_bytes(intact)
 
 
@@ -101,3 +103,20 @@ def test_a_floor_above_the_active_firmware_is_named_but_not_reissued(pool, versi
     file.write_text(str(security_version + excess))
     found = unusable.find(pool, [])
     assert [(each.path, each.is_reissued) for each in found] == [(file, False)] * (excess > 0)
+
+
+def test_a_firmware_root_with_a_changed_bit_is_named(pool, tmp_path, seed):
+    (tmp_path / "keys").mkdir()
+    generate_keys(tmp_path / "keys")
+    Repository.create(tmp_path / "repository", tmp_path / "keys")
+    intact = first_root(tmp_path / "repository")
+    pin_root(pool, intact)
+    assert unusable.node_files(pool) == []
+    file = pool / "nodes/1/firmware/root.json"
+    rng = random.Random(seed)
+    for _ in range(100):
+        damaged = bytearray(intact)
+        damaged[rng.randrange(len(intact))] ^= 1 << rng.randrange(8)
+        file.write_bytes(damaged)
+        if damaged.lower() != intact.lower():  # the case of a signature's hexadecimal digit means nothing
+            assert [each.path for each in unusable.node_files(pool)] == [file], damaged
