@@ -200,32 +200,43 @@ def plan(snapshot: PoolSnapshot, work: Work, now_ms: int) -> Decision:
 
 
 def _plan_roll_out(goal: RollOut, snapshot: PoolSnapshot, work: Work, now_ms: int) -> Decision:
+    """Work on the first partition that is not finished."""
     for view in _in_order(goal, snapshot):
-        index = view.index
         if goal.changes_firmware and view.state_name == State.QUARANTINED:
             return _next_while_quarantined(goal, snapshot, view, work, now_ms)
         patched = goal.changes_firmware and view.serving and is_updated(view, goal)
         if patched and not _is_confirmed(view, goal, work, now_ms):
             return _wait_for_confirmation(view, work, now_ms)
-        if is_finished(view, goal, work):
-            continue
-        state = view.status.state if view.responding and view.status else None
-        others_suffice = others_serving(snapshot, index) >= SERVING_MIN
-        if state is State.DRAINED:
-            failed = None if is_updated(view, goal) else _check_failure(view, goal, work, now_ms)
-            if failed and index in work.drained:
-                return failed
-            if is_updated(view, goal) or failed or (not others_suffice and index not in work.drained):
-                # This also runs before a halt, so a partition that cannot be updated keeps serving.
-                return _attempt(Verb.RESUME, view, work, now_ms)
-            if others_suffice:
-                return _next_while_drained(goal, snapshot, view, work, now_ms)
-        if view.serving and (failed := _check_failure(view, goal, work, now_ms)):
-            return failed
-        if state is not State.DRAINED and view.serving and others_suffice:
-            return _next_while_serving(goal, snapshot, view, work, now_ms)
-        return _wait_for_obstacle(snapshot, view, work, now_ms)
+        if not is_finished(view, goal, work):
+            return _next_for_unfinished(goal, snapshot, view, work, now_ms)
     return Done()
+
+
+def _next_for_unfinished(
+    goal: RollOut, snapshot: PoolSnapshot, view: PartitionView, work: Work, now_ms: int
+) -> Decision:
+    if view.responding and view.status and view.status.state is State.DRAINED:
+        return _continue_or_resume(goal, snapshot, view, work, now_ms)
+    if view.serving and (failed := _check_failure(view, goal, work, now_ms)):
+        return failed
+    if view.serving and others_serving(snapshot, view.index) >= SERVING_MIN:
+        return _next_while_serving(goal, snapshot, view, work, now_ms)
+    return _wait_for_obstacle(snapshot, view, work, now_ms)
+
+
+def _continue_or_resume(
+    goal: RollOut, snapshot: PoolSnapshot, view: PartitionView, work: Work, now_ms: int
+) -> Decision:
+    """Decide whether a drained partition goes on with its update, or returns to service."""
+    if is_updated(view, goal):
+        return _attempt(Verb.RESUME, view, work, now_ms)
+    failed = _check_failure(view, goal, work, now_ms)
+    if not failed and others_serving(snapshot, view.index) >= SERVING_MIN:
+        return _next_while_drained(goal, snapshot, view, work, now_ms)
+    if view.index in work.drained:
+        return failed or _wait_for_obstacle(snapshot, view, work, now_ms)
+    # This also runs before a halt, so a partition that cannot be updated keeps serving.
+    return _attempt(Verb.RESUME, view, work, now_ms)
 
 
 def _in_order(goal: RollOut, snapshot: PoolSnapshot) -> list[PartitionView]:
