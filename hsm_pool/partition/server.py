@@ -11,7 +11,7 @@ from hsm_pool.partition.api.grpc.server import PlaneServers
 from hsm_pool.partition.api.rest.server import rest_server
 from hsm_pool.partition.ceremony.ceremonies import Ceremonies
 from hsm_pool.partition.runtime.partition import Partition
-from hsm_pool.partition.runtime.peer_client import PeerCosigning, PeerHealing
+from hsm_pool.partition.runtime.peer_client import PeerCosigning, PeerKeyTransfer
 from hsm_pool.partition.runtime.receipt_streams import ReceiptWatches
 from hsm_pool.partition.services.registry import Services
 from hsm_pool.partition.store.clock import system_time_ms
@@ -36,9 +36,9 @@ class PartitionServer:
         wall_time_ms: Callable[[], int] = system_time_ms,
     ) -> None:
         self._cosign = PeerCosigning(settings)
-        healing = PeerHealing(settings)
-        self.partition = Partition(settings, healing, self._cosign, store, wall_time_ms)
-        healing.on_refused = self.partition.on_refused_by_peer
+        transfer = PeerKeyTransfer(settings)
+        self.partition = Partition(settings, transfer, self._cosign, store, wall_time_ms)
+        transfer.on_refused = self.partition.on_refused_by_peer
         self._receipts = ReceiptWatches(settings, lambda: self.partition.status.runtime)
         self._ceremonies = Ceremonies(self.partition)
         self.services = Services(self.partition, self._ceremonies)

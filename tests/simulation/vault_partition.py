@@ -23,8 +23,8 @@ from hsm_pool.partition.crypto.key_generation import KeyGenerator
 from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.runtime import partition as product
 from hsm_pool.partition.runtime import serving
-from hsm_pool.partition.runtime.healing import PeerSilent
 from hsm_pool.partition.runtime.key_search import KeySearch
+from hsm_pool.partition.runtime.key_transfer import PeerSilent
 from hsm_pool.partition.runtime.lifecycle import Lifecycle
 from hsm_pool.partition.runtime.platform_seal import PlatformSeal
 from hsm_pool.partition.store.clock import system_time_ms

@@ -1,8 +1,8 @@
 """Gives the security domain to the Managed HSM's other region after mutual attestation, without a ceremony.
 
-The steps are those of healing, with the other region's roots, and the link relays them. The receiver gets the
-security domain's file and backup keys, but none of the sender's pool keys. The primary repeats the handover
-after its shares are rotated or its security domain is replaced.
+The steps are those of key_transfer.py, with the other region's roots, and the link relays them. The receiver
+gets the security domain's file and backup keys, but none of the sender's pool keys. The primary repeats the
+handover after its shares are rotated or its security domain is replaced.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from hsm_pool.partition.core.regions import exchange, journal
 from hsm_pool.partition.core.state import Changes
 from hsm_pool.partition.deadline import Deadline, boot_time
 from hsm_pool.partition.runtime import backup_keys, pool_header
-from hsm_pool.partition.runtime.healing import HealAttempt, KeyProvider
+from hsm_pool.partition.runtime.key_transfer import KeyProvider, TransferAttempt
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.store import codec, record_levels
 from hsm_pool.partition.store.committer import Mutation, Requester
@@ -44,7 +44,7 @@ class _Offer:
 
 @dataclass(frozen=True, slots=True)
 class _Request:
-    attempt: HealAttempt
+    attempt: TransferAttempt
     is_empty: bool
     expires_at: float
 
@@ -79,7 +79,7 @@ class Handovers:
         elif partition.region().is_primary:
             raise RegionState("the primary region accepts a security domain only after it was lost")
         context = _context(is_empty=is_empty)
-        attempt = HealAttempt(
+        attempt = TransferAttempt(
             partition.attester, self._verifier(), partition.settings.pool_id, context, _PURPOSE
         )
         expires_at = boot_time() + limits.MUTATION_SECONDS_MAX

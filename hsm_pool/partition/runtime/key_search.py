@@ -14,7 +14,7 @@ from contextlib import suppress
 from hsm_pool.errors import Cause, CeremonyState, CommitUnknown, EvidenceRefused
 from hsm_pool.partition.deadline import boot_time
 from hsm_pool.partition.runtime import pool_header
-from hsm_pool.partition.runtime.healing import PeerSilent
+from hsm_pool.partition.runtime.key_transfer import PeerSilent
 from hsm_pool.partition.runtime.lifecycle import Lifecycle
 from hsm_pool.partition.runtime.platform_seal import PlatformSeal
 from hsm_pool.partition.runtime.status import (

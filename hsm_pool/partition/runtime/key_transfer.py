@@ -1,4 +1,7 @@
-"""Healing: a partition that lacks the pool's keys obtains them from a peer.
+"""A partition that lacks the pool's keys obtains them from a peer.
+
+The peer RPCs ``BeginHeal`` and ``Heal`` carry this transfer, and the state ``HEALING`` reports it. It is
+unrelated to the fabric controller's automatic healing, which replaces a node.
 
 Both sides present signed attestation evidence. The requester's evidence is bound to a nonce from each side,
 the requester's TLS key and an ephemeral HPKE public key (RFC 9180). The peer encrypts the pool's keys to that
@@ -114,8 +117,8 @@ class KeyProvider:
         return peer_pb2.HealResponse(sealed_pool_keys=sealed, evidence=evidence)
 
 
-class HealAttempt:
-    """One attempt to obtain the pool's keys from one peer. When healing, ``context`` is its own TLS key."""
+class TransferAttempt:
+    """One attempt to obtain the pool's keys from one peer. In a pool, ``context`` is the caller's TLS key."""
 
     def __init__(
         self, attester: Attester, verifier: Verifier, pool_id: str, context: bytes, purpose: str = "heal"

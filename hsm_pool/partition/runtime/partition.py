@@ -37,9 +37,9 @@ from hsm_pool.partition.runtime import peer_client, pool_header
 from hsm_pool.partition.runtime.activation import Activation
 from hsm_pool.partition.runtime.firmware import PartitionFirmware
 from hsm_pool.partition.runtime.firmware_faults import FirmwareFaults
-from hsm_pool.partition.runtime.healing import KeyProvider, PeerSilent
 from hsm_pool.partition.runtime.health_checks import HealthChecks
 from hsm_pool.partition.runtime.key_search import KeySearch
+from hsm_pool.partition.runtime.key_transfer import KeyProvider, PeerSilent
 from hsm_pool.partition.runtime.lifecycle import Lifecycle
 from hsm_pool.partition.runtime.node_conditions import NodeConditions
 from hsm_pool.partition.runtime.peer_disks import PeerDisks
@@ -77,7 +77,7 @@ class Partition:
     def __init__(
         self,
         settings: PartitionSettings,
-        heal_from_peers: PeerKeyFetcher,
+        keys_from_peers: PeerKeyFetcher,
         cosign_peer: CosignPeer,
         store: EtcdClient | None = None,
         wall_time_ms: Callable[[], int] = system_time_ms,
@@ -92,7 +92,7 @@ class Partition:
         )
         self.firmware = PartitionFirmware(settings, anchors)
         self.faults = FirmwareFaults(settings, self._withdraw)
-        self._heal_from_peers = heal_from_peers
+        self._keys_from_peers = keys_from_peers
         self.verifier = self.firmware.verifier
         self.audit = AuditTrail(
             settings, self.state_directory.incarnation, self.attester, anchors.owner_root, cosign_peer
@@ -205,7 +205,7 @@ class Partition:
         # Peers may still trust the installed package, so a new disk would otherwise undo a patch.
         if not self.state_directory.has_head() and self.firmware.follow_peers():
             raise PeerSilent
-        return self._heal_from_peers(self.attester, self.verifier, epoch)
+        return self._keys_from_peers(self.attester, self.verifier, epoch)
 
     def noted_checkpoints(self) -> list[str]:
         """Return the audit log checkpoints committed to the store, as seen by this partition's replica."""

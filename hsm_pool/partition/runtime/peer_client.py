@@ -16,7 +16,7 @@ from hsm_pool.errors import EvidenceRefused, FirmwareUnavailable, PartitionStart
 from hsm_pool.partition.attestation.evidence import Attester, certificate_key
 from hsm_pool.partition.attestation.verifier import Verifier
 from hsm_pool.partition.deadline import Deadline
-from hsm_pool.partition.runtime.healing import HealAttempt, PeerSilent
+from hsm_pool.partition.runtime.key_transfer import PeerSilent, TransferAttempt
 from hsm_pool.partition.runtime.peer_broadcast import PeerBroadcast
 from hsm_pool.partition.store.sealing import PoolKeys
 from mhsm.peer.v1 import peer_pb2, peer_pb2_grpc
@@ -28,7 +28,7 @@ _WITHOUT_KEYS = (PartitionStarting, PoolLocked)
 _OPTIONS = (("grpc.max_reconnect_backoff_ms", 1_000), ("grpc.use_local_subchannel_pool", 1))
 
 
-class PeerHealing:
+class PeerKeyTransfer:
     """Fetches the pool's keys from the other partitions, trying each in turn."""
 
     def __init__(self, settings: PartitionSettings) -> None:
@@ -44,7 +44,7 @@ class PeerHealing:
         silent = False
         for peer in self._settings.peers:
             try:
-                keys = self._heal(attester, verifier, peer)
+                keys = self._fetch_from(attester, verifier, peer)
                 if not epoch or keys.holds(epoch):
                     return keys
             except EvidenceRefused as error:
@@ -61,11 +61,11 @@ class PeerHealing:
             raise PeerSilent
         return None
 
-    def _heal(self, attester: Attester, verifier: Verifier, peer: Peer) -> PoolKeys:
+    def _fetch_from(self, attester: Attester, verifier: Verifier, peer: Peer) -> PoolKeys:
         with inner_channels.open_channel(peer.peer_endpoint, self._credentials) as channel:
             stub = peer_pb2_grpc.PeerServiceStub(channel)
             begun = stub.BeginHeal(peer_pb2.BeginHealRequest(), timeout=_CALL_SECONDS)
-            attempt = HealAttempt(attester, verifier, self._settings.pool_id, self._tls_key)
+            attempt = TransferAttempt(attester, verifier, self._settings.pool_id, self._tls_key)
             try:
                 response = stub.Heal(attempt.request(begun.nonce), timeout=_CALL_SECONDS)
                 return attempt.open(response, peer.index)

@@ -7,7 +7,7 @@ import threading
 import pytest
 
 from hsm_pool.errors import CeremonyState, KeyNotUsable, MHSMError, PartitionStarting
-from hsm_pool.partition.runtime.healing import PeerSilent
+from hsm_pool.partition.runtime.key_transfer import PeerSilent
 from hsm_pool.partition.store import chain
 from mhsm.keys.v1 import keys_pb2
 from mhsm.record.v1 import record_pb2

@@ -39,7 +39,7 @@ from hsm_pool.partition.attestation.evidence import (
 )
 from hsm_pool.partition.attestation.key_attestation import KeyAttestation
 from hsm_pool.partition.attestation.verifier import Expected, TrustAnchors, Verifier
-from hsm_pool.partition.runtime.healing import HealAttempt
+from hsm_pool.partition.runtime.key_transfer import TransferAttempt
 from mhsm.keys.v1 import keys_pb2
 from mhsm.peer.v1 import peer_pb2, peer_pb2_grpc
 from security_domain.encoding import decode
@@ -246,7 +246,7 @@ def test_a_stolen_peer_tls_identity_cannot_obtain_pool_keys(pool: RunningPool, t
         with grpc.secure_channel(pool.connection.partitions[0].peer_endpoint, credentials) as channel:
             stub = peer_pb2_grpc.PeerServiceStub(channel)
             nonce = stub.BeginHeal(peer_pb2.BeginHealRequest(), timeout=60).nonce
-            request = HealAttempt(attester, verifier, chosen.pool_id, tls_key).request(nonce)
+            request = TransferAttempt(attester, verifier, chosen.pool_id, tls_key).request(nonce)
             change(request)
             response: peer_pb2.HealResponse = stub.Heal(request, timeout=60)
             return response

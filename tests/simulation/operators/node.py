@@ -24,7 +24,7 @@ from hsm_pool.partition.firmware import locations
 from hsm_pool.partition.firmware.slots import INSTALLED, Slots
 from hsm_pool.partition.runtime.command_counter import CommandCounter
 from hsm_pool.partition.runtime.partition import Partition
-from hsm_pool.partition.runtime.peer_client import PeerHealing
+from hsm_pool.partition.runtime.peer_client import PeerKeyTransfer
 from hsm_pool.partition.services.admin.controller import Commands
 from hsm_pool.partition.services.registry import Services
 from hsm_pool.partition.store import chain
@@ -132,10 +132,10 @@ class Node:
         except start_checks.MustRestart:
             self.exit()
             return
-        healing = PeerHealing(self.settings)
-        partition = Partition(self.settings, healing, None, _StoreLink(self))
+        transfer = PeerKeyTransfer(self.settings)
+        partition = Partition(self.settings, transfer, None, _StoreLink(self))
         partition.receipt_feed.publish = partial(self.pool.receipts.send, self)
-        healing.on_refused = partition.on_refused_by_peer
+        transfer.on_refused = partition.on_refused_by_peer
         self.services = Services(partition, Ceremonies(partition))
         self.adapters = {type(each).__name__: each for each in _adapters(partition, self.services)}
         if fault:

@@ -28,8 +28,8 @@ from hsm_pool.partition.attestation.evidence import Signer, debug_status, report
 from hsm_pool.partition.attestation.verifier import Expected, TrustAnchors, Verifier
 from hsm_pool.partition.deadline import boot_time
 from hsm_pool.partition.firmware.image import SECURITY_VERSION
-from hsm_pool.partition.runtime import healing
-from hsm_pool.partition.runtime.healing import HealAttempt, KeyProvider
+from hsm_pool.partition.runtime import key_transfer
+from hsm_pool.partition.runtime.key_transfer import KeyProvider, TransferAttempt
 from hsm_pool.partition.store.sealing import PoolKeys
 from mhsm.evidence.v1 import evidence_pb2
 from mhsm.peer.v1 import peer_pb2
@@ -370,7 +370,7 @@ class Healing:
     """One healing between partition 0, which holds the keys, and partition 1."""
 
     provider: KeyProvider
-    attempt: HealAttempt
+    attempt: TransferAttempt
     keys: PoolKeys
     tls_key: bytes
     other_tls_key: bytes
@@ -379,9 +379,9 @@ class Healing:
     def provider_of(self, index: int) -> KeyProvider:
         return KeyProvider(self.pool.nodes[index].attester, self.pool.verifier, POOL)
 
-    def attempt_of(self, index: int) -> HealAttempt:
+    def attempt_of(self, index: int) -> TransferAttempt:
         node = self.pool.nodes[index]
-        return HealAttempt(node.attester, self.pool.verifier, POOL, node.tls_key)
+        return TransferAttempt(node.attester, self.pool.verifier, POOL, node.tls_key)
 
     def give(self, request: peer_pb2.HealRequest, **changed: object) -> peer_pb2.HealResponse:
         arguments = {"peer_index": 1, "peer_tls_key": self.tls_key, "keys": self.keys, "boot_count_min": 0}
@@ -394,7 +394,7 @@ def session(attested: TestPool) -> Healing:
     nodes = attested.nodes
     return Healing(
         KeyProvider(nodes[0].attester, attested.verifier, POOL),
-        HealAttempt(nodes[1].attester, attested.verifier, POOL, nodes[1].tls_key),
+        TransferAttempt(nodes[1].attester, attested.verifier, POOL, nodes[1].tls_key),
         PoolKeys.generate(POOL, 1, SecretBytes(bytes(32))),
         nodes[1].tls_key,
         nodes[2].tls_key,
@@ -456,7 +456,7 @@ def test_nonces_are_bounded_and_expire(session: Healing, monkeypatch: pytest.Mon
     with pytest.raises(EvidenceRefused, match="nonce"):
         session.give(session.attempt.request(first))
     late = boot_time() + 11
-    monkeypatch.setattr(healing, "boot_time", lambda: late)
+    monkeypatch.setattr(key_transfer, "boot_time", lambda: late)
     with pytest.raises(EvidenceRefused, match="expired"):
         session.give(session.attempt.request(newest))
 

@@ -22,7 +22,7 @@ from hsm_pool.partition.firmware.running import Running, running
 from hsm_pool.partition.firmware.slots import Slots
 from hsm_pool.partition.runtime import firmware, firmware_faults, peer_client
 from hsm_pool.partition.runtime import partition as partition_module
-from hsm_pool.partition.runtime.healing import PeerSilent
+from hsm_pool.partition.runtime.key_transfer import PeerSilent
 from hsm_pool.partition.runtime.status import PartitionState
 from hsm_pool.partition.services.admin import controller
 from hsm_pool.partition.store.lazy_records import unreadable_record

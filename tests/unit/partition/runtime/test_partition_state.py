@@ -29,7 +29,7 @@ from hsm_pool.partition.firmware.image import SECURITY_VERSION, Manifest, build
 from hsm_pool.partition.firmware.measurement import PACKAGES, measure
 from hsm_pool.partition.firmware.slots import Slots
 from hsm_pool.partition.runtime import backup_keys, key_search, pool_header
-from hsm_pool.partition.runtime.healing import PeerSilent
+from hsm_pool.partition.runtime.key_transfer import PeerSilent
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.serving import Serving
 from hsm_pool.partition.runtime.status import PartitionState

@@ -16,8 +16,8 @@ from hsm_pool.node.provisioning.layout import NewPool, provision
 from hsm_pool.partition.api.grpc.errors import error_status
 from hsm_pool.partition.core.model import POOL, name_of
 from hsm_pool.partition.runtime import peer_reads
-from hsm_pool.partition.runtime.healing import PeerSilent
-from hsm_pool.partition.runtime.peer_client import PeerHealing
+from hsm_pool.partition.runtime.key_transfer import PeerSilent
+from hsm_pool.partition.runtime.peer_client import PeerKeyTransfer
 from hsm_pool.partition.store.sealing import PoolKeys, seal_material
 from mhsm.peer.v1.peer_pb2 import CheckVersionsRequest
 from tests.unit.partition.store.store_history import (
@@ -52,7 +52,7 @@ class FailedCall(grpc.RpcError):
 def healing(tmp_path_factory):
     directory = tmp_path_factory.mktemp("healing") / "pool"
     provision(directory, NewPool(attended=True, recoverable_days=90, etcd_binary="etcd"))
-    return PeerHealing(settings.load(settings.PartitionSettings, directory / "nodes/0/partition.json"))
+    return PeerKeyTransfer(settings.load(settings.PartitionSettings, directory / "nodes/0/partition.json"))
 
 
 @pytest.mark.parametrize(
@@ -66,7 +66,7 @@ def healing(tmp_path_factory):
 )
 def test_the_keys_count_as_lost_only_if_both_peers_report_that(healing, monkeypatch, failure, error):
     """Otherwise the partition would ask for a quorum while a peer may still be serving."""
-    monkeypatch.setattr(healing, "_heal", mock.Mock(side_effect=[failure, FailedCall(PoolLocked("locked"))]))
+    monkeypatch.setattr(healing, "_fetch_from", mock.Mock(side_effect=[failure, FailedCall(PoolLocked("locked"))]))
     with pytest.raises(error) if error else nullcontext():
         assert healing(None, None) is None
 
