@@ -24,7 +24,7 @@ Start reading at :mod:`hsm_pool.partition`, or at the table in docs/concepts/arc
 
 from hsm_pool.common import former_names
 
-__version__ = "1.8.0"
+__version__ = "1.9.0"
 """The only definition of the version. All pyproject.toml files and scripts/setup read this line."""
 
 former_names.install()
