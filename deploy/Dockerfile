@@ -1,6 +1,6 @@
 # docker build --file deploy/Dockerfile --tag mhsm-pool-simulator .
 # See docs/guides/operating/container.md. scripts/check-container builds and tests the image.
-FROM debian:bookworm-slim
+FROM debian:trixie-slim
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends ca-certificates etcd-server libseccomp2 openssl python3-venv tini \
     && rm -rf /var/lib/apt/lists/* \
@@ -9,7 +9,7 @@ RUN apt-get update \
     && python3 -m venv /opt/mhsm
 ENV PATH=/opt/mhsm/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin LANG=C.UTF-8
 COPY requirements/run.txt requirements/image.txt /src/requirements/
-# Without --no-deps, Debian 12's pip ignores the pin of a package that another requires with an extra.
+# The files pin every package, so pip has nothing to resolve. "pip check" below confirms that.
 RUN pip install --no-cache-dir --only-binary :all: --no-deps --require-hashes -r /src/requirements/run.txt -r /src/requirements/image.txt
 COPY . /src
 # The controller has symbolic links to these modules, which Git on Windows checks out as text files.

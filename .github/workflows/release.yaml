@@ -13,7 +13,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     container:
-      image: debian:bookworm
+      image: debian:trixie
       options: --privileged --init # the tests create namespaces
     steps:
       - run: apt-get update && apt-get install --yes --no-install-recommends ca-certificates git

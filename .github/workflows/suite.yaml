@@ -1,4 +1,4 @@
-# Runs one tier of the tests (docs/development/testing.md) as root on Debian 12. The other workflows call it.
+# Runs one tier of the tests (docs/development/testing.md) as root on Debian 13. The other workflows call it.
 name: suite
 on:
   workflow_call:
@@ -32,7 +32,7 @@ jobs:
     env:
       SHARD: ${{ matrix.shard }}/${{ strategy.job-total }}
     container:
-      image: debian:bookworm
+      image: debian:trixie
       # The tests create namespaces, mount file systems and run a container engine. In a private cgroup namespace,
       # the engine could not enable cgroup v2 controllers, because the job's processes would be in the top cgroup.
       options: --privileged --init --cgroupns=host

@@ -12,6 +12,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
+from hsm_pool.client.waiting import wait_until
 from hsm_pool.node.process_control.processes import with_parent_death_signal
 from tests.support.running_pool import ROOT
 
@@ -20,7 +21,11 @@ COMMAND_SECONDS = 300
 BUILD_SECONDS = 800
 SHORT_PATH = "/tmp"  # noqa: S108 - the engines limit the length of their paths, and TMPDIR may be long
 SYSTEM_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-BASE_IMAGES = {"debian:bookworm-slim": "debian.tar", "python:3.12-slim": "python.tar"}
+BASE_IMAGES = {
+    "debian:trixie-slim": "debian-trixie.tar",
+    "debian:bookworm-slim": "debian-bookworm.tar",
+    "python:3.12-slim": "python-trixie.tar",
+}
 """The archives of ``scripts/setup container`` that replace the Dockerfiles' base images."""
 
 Images = Mapping[str, tuple[Path, Path]]
@@ -105,6 +110,15 @@ class Engine:
             "http://localhost/_ping",
         ]
         self.run("curl", "--fail", "--retry", "60", "--retry-delay", "1", "--retry-all-errors", *ping)
+
+    def await_health(self, container: str) -> None:
+        def is_healthy() -> bool:
+            state = self.docker("inspect", "--format={{.State.Status}} {{.State.Health.Status}}", container)
+            assert state.startswith("running"), self.log(container)
+            return state == "running healthy"
+
+        with self.health_checks():
+            assert wait_until(is_healthy, COMMAND_SECONDS, 1), self.log(container)
 
     @contextmanager
     def health_checks(self) -> Iterator[None]:

@@ -73,8 +73,8 @@ def running_engine(images: Images) -> Iterator[Docker]:
             engine.await_socket()
             engine.remove_all()  # of an interrupted run
             for image, archive in BASE_IMAGES.items():
-                if not engine.docker("images", "--quiet", image):
-                    imported = archive.replace(".", "-")
+                imported = archive.replace(".", "-")
+                if not engine.docker("images", "--quiet", imported):
                     engine.docker("import", f"--change=ENV PATH={SYSTEM_PATH}", CACHE / archive, imported)
                     (home / "base").mkdir(exist_ok=True)
                     (home / "base/Dockerfile").write_text(_BASE_IMAGE.format(imported=imported))

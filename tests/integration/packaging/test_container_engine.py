@@ -9,7 +9,6 @@ import resource
 import secrets
 import shutil
 import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -18,7 +17,7 @@ import yaml
 
 from tests.support import docker, grpc_examples, podman, tutorials
 from tests.support.azure_programs import documented_program
-from tests.support.container_engine import COMMAND_SECONDS, Engine
+from tests.support.container_engine import Engine
 from tests.support.kernel import needs_mounts
 from tests.support.running_pool import ROOT, until
 from tests.upgrade.released import VERSION_1_0, NoHistory, unpack
@@ -68,21 +67,9 @@ def engine(shared_engine: Engine) -> Iterator[Engine]:
     shared_engine.remove_all()
 
 
-def await_health(engine: Engine, container: str) -> None:
-    deadline = time.monotonic() + COMMAND_SECONDS
-    while True:
-        if isinstance(engine, podman.Podman):
-            engine.run("podman", "healthcheck", "run", container, check=False)
-        state = engine.docker("inspect", "--format={{.State.Status}} {{.State.Health.Status}}", container)
-        if state == "running healthy":
-            return
-        assert state.startswith("running") and time.monotonic() < deadline, engine.log(container)
-        time.sleep(1)
-
-
 def start(engine: Engine, *options: str) -> None:
     engine.docker("run", "--detach", "--name=mhsm", *options, IMAGE)
-    await_health(engine, "mhsm")
+    engine.await_health("mhsm")
 
 
 def stop(engine: Engine, container: str) -> str:
@@ -408,7 +395,7 @@ def test_the_grpc_recipe_works_on_a_volume_of_release_1_0(engine: Engine, tmp_pa
 
 def test_the_ceremony_recipe_recovers_a_key_in_a_second_container(engine: Engine, tmp_path: Path) -> None:
     follow(engine, "A ceremony with your own officers", tmp_path)
-    await_health(engine, "recovered")
+    engine.await_health("recovered")
     assert "signer" in engine.docker("exec", "recovered", "mhsm", "key", "list")
 
 

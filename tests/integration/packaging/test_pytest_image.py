@@ -250,7 +250,7 @@ def test_a_reusable_pool_outlives_a_killed_run_and_its_container_ends_with_it(pr
             {},
             'not have the image. Run "podman build --file deploy/Dockerfile --tag absent',
         ),
-        ("-omhsm_image=debian:bookworm-slim", {}, 'too old or too new for this plugin. Run "podman build'),
+        ("-omhsm_image=debian:trixie-slim", {}, 'too old or too new for this plugin. Run "podman build'),
         ("--mhsm-allow-host=localhost:5432", {}, "would be the container itself"),
     ],
     ids=["no engine", "stopped engine", "no image", "old image", "loopback host"],
