@@ -20,7 +20,7 @@ from hsm_pool.node.process_control.process_facts import supervisor_process_id
 from hsm_pool.status.inspection import inspect_as_observer
 from hsm_pool.tools.harness.local_pool import tls_credentials
 from mhsm.etcd.v3 import rpc_pb2, rpc_pb2_grpc
-from tests.integration.node.file_cases.cases import AUTHORITY_CA, AUTHORITY_KEYS, NODE, TOKEN_KEYS
+from tests.integration.node.file_cases.cases import AUTHORITY_CA, AUTHORITY_KEYS, FILLER_KEY, NODE, TOKEN_KEYS
 from tests.integration.status.sites import OneMachine
 from tests.support.firmware import release
 from tests.support.loopback_machines import ALL, copy
@@ -112,7 +112,7 @@ class AgedPool(OneMachine):
 
     def _pass_snapshot(self):
         connection = load_connection(self.operator)
-        request = rpc_pb2.TxnRequest(success=[{"request_put": {"key": b"filler"}}])
+        request = rpc_pb2.TxnRequest(success=[{"request_put": {"key": FILLER_KEY}}])
         credentials = tls_credentials(connection.store)
         endpoint = connection.partitions[0].store_endpoint
         with grpc.secure_channel(endpoint, credentials) as channel, ThreadPoolExecutor(16) as threads:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import mmap
 import os
 import random
 import re
@@ -13,6 +14,8 @@ NODE_DIRECTORY = f"pool/nodes/{NODE}"
 TOKEN_KEYS = "named/issuer/keys.json"
 AUTHORITY_KEYS = "named/authority/keys.json"
 AUTHORITY_CA = "named/authority-ca.crt"
+FILLER_KEY = b"filler"
+"""An etcd key that the pool does not use. Its writes cause the first snapshot."""
 
 
 class File(NamedTuple):
@@ -28,13 +31,15 @@ def _of_node(*names, **options):
     return [File(f"{NODE_DIRECTORY}/{name}", **options) for name in names]
 
 
+_DATABASE = File(f"{NODE_DIRECTORY}/store/member/snap/db", changes=True)
 FILES = [
     *_of_node("node.json", "partition.json", "pki/rest-formats", "pki/client.crt", "pki/peer.key"),
     *_of_node("pki/store-peer-trusted.crt", "platform/sealing.key", "partition/platform-seal"),
     *_of_node("store-member.json"),
     *_of_node("audit/records-*.jsonl", "audit/checkpoints-*.jsonl", "audit/peers.json", changes=True),
     *_of_node("partition/incarnation", "partition/head", changes=True),
-    *_of_node("store/member/snap/db", "store/member/wal/*.wal", changes=True),
+    _DATABASE,
+    *_of_node("store/member/wal/*.wal", changes=True),
     *_of_node("store/member/snap/*.snap"),
     *_of_node("firmware/floor", "firmware/images/*/hsm_pool/limits.py", needs_history=True),
     *_of_node("firmware/root.json", needs_history=True),
@@ -60,6 +65,8 @@ CASES = [
     if way != "older" or file.changes
     for is_running in (True, False)
 ]
+# A random bit of the database is rarely in a live record, where only etcd's comparison of hashes finds it.
+CASES += [Case(_DATABASE, "altered", is_running) for is_running in (True, False)]
 
 
 def damage(path: Path, way: str, older: Path, rng: random.Random) -> None:
@@ -71,6 +78,10 @@ def damage(path: Path, way: str, older: Path, rng: random.Random) -> None:
     elif way == "older":
         assert older.read_bytes() != path.read_bytes()
         path.write_bytes(older.read_bytes())
+    elif way == "altered":
+        with path.open("r+b") as file, mmap.mmap(file.fileno(), 0) as content:
+            for match in re.finditer(FILLER_KEY, bytes(content)):  # free pages have older copies
+                content[match.start()] ^= 1
     else:
         with path.open("r+b") as file:
             content = file.read().rstrip(b"\0")
