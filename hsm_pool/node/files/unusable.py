@@ -144,9 +144,9 @@ def _firmware_states(directory: Path) -> Iterator[Damage]:
 
 def _firmware_floors(directory: Path) -> Iterator[Damage]:
     for name in table.existing(directory, ["nodes/N/firmware/floor"]):
-        from hsm_pool.node.files import firmware_images
+        from hsm_pool.node.files import firmware_floor
 
-        if error := firmware_images.floor_error((directory / name).parent):
+        if error := firmware_floor.error_in((directory / name).parent):
             kind = _FIRMWARE_FLOOR
             yield Damage(directory, name, "damaged", kind, kind.recovery, error, is_edited=False)
 

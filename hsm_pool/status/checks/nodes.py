@@ -297,9 +297,7 @@ def audit_logs(observed: Observations) -> Iterator[Finding]:
             yield Finding(Code.AUDIT_UNWRITABLE, message, effect, node, steps)
         elif row.audit_failure:
             verify = Step(words("mhsm audit verify"), manual=Manual.REVIEW)
-            text = (
-                f"if that log is damaged or old, move nodes/{node}/audit away while its node is stopped"
-            )
+            text = f"if that log is damaged or old, move nodes/{node}/audit away while its node is stopped"
             new_log = Step(text=text, machine=observed.machine_of(node), manual=Manual.FILES)
             yield Finding(Code.AUDIT_NOT_COSIGNED, message, Effect.NONE, node, (verify, new_log))
 
