@@ -94,7 +94,8 @@ class Session:
             try:
                 self._pool = self._open(settings, stack)
             except (PoolNotStarted, seed.InvalidSeed, MHSMError, OSError) as error:
-                raise RuntimeError(str(error)) from None
+                # The notes of a failed deployment have its causes.
+                raise RuntimeError("\n".join([str(error), *getattr(error, "__notes__", ())])) from None
             self._connection = self._pool.connection
             self._began_ms = int(real_clock.time() * 1000)
             if settings.proxy and self._connection.gateway:
