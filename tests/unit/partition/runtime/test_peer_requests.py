@@ -66,7 +66,9 @@ def healing(tmp_path_factory):
 )
 def test_the_keys_count_as_lost_only_if_both_peers_report_that(healing, monkeypatch, failure, error):
     """Otherwise the partition would ask for a quorum while a peer may still be serving."""
-    monkeypatch.setattr(healing, "_fetch_from", mock.Mock(side_effect=[failure, FailedCall(PoolLocked("locked"))]))
+    monkeypatch.setattr(
+        healing, "_fetch_from", mock.Mock(side_effect=[failure, FailedCall(PoolLocked("locked"))])
+    )
     with pytest.raises(error) if error else nullcontext():
         assert healing(None, None) is None
 
