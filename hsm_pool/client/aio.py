@@ -220,6 +220,8 @@ class AsyncPool(AsyncMethods):
                 await asyncio.sleep(0)
             if self._tokens:
                 await self._wait_for_token(deadline - real_clock.monotonic())
+            while pause := self._handshakes.pause_for_any(deadline, self._balancer.record_unhealthy):
+                await _wait_for_first((), pause)
             return await self._fail_over(call, hedged_call, sleeper)
         except MHSMError as error:
             self._record_error(error)

@@ -231,6 +231,8 @@ class Pool(Methods):
                 events.get(total)
             if self._tokens:
                 self._wait_for_token(deadline - real_clock.monotonic())
+            while pause := self._handshakes.pause_for_any(deadline, self._balancer.record_unhealthy):
+                time.sleep(pause)
             return self._fail_over(call, hedged_call, events)
         except MHSMError as error:
             self._record_error(error)

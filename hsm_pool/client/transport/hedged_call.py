@@ -21,6 +21,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
+from hsm_pool.client import real_clock
 from hsm_pool.client.calls import ATTEMPT_SECONDS, Call
 from hsm_pool.client.errors import CallIndefinite, PoolClosed
 from hsm_pool.client.transport.call_queue import CallQueues, ticket_for
@@ -80,6 +81,10 @@ class Balancer:
     def record_healthy(self, index: int) -> None:
         with self.lock:
             self.rotation.healthy(index)
+
+    def record_unhealthy(self, index: int) -> None:
+        with self.lock:
+            self.rotation.unhealthy(index, real_clock.monotonic())
 
 
 class HedgedCall:

@@ -28,6 +28,7 @@ def running_servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server
 def servers(running_servers: Servers, monkeypatch: pytest.MonkeyPatch) -> Iterator[Servers]:
     monkeypatch.setattr(channels, "OPTIONS", CHANNEL_OPTIONS)
     monkeypatch.setattr(handshakes, "_LAG_SECONDS_MAX", 60.0)
+    monkeypatch.setattr(handshakes, "_SLOW_SECONDS", 60.0)
     running_servers.reset()
     yield running_servers
     for partition in running_servers.partitions:

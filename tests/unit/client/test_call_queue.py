@@ -107,6 +107,8 @@ def test_a_burst_of_tasks_is_sent_in_order_with_few_calls_in_flight(servers):
 
     async def run():
         async with Observed(servers.connection) as pool:
+            await pool.get_key("keys/first")  # calls that wait for a handshake continue in any order
+            sent.clear()
             await asyncio.gather(*map(pool.get_key, names))
             assert pool.retry_counts == RetryCounts()
 

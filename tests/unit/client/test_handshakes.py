@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from contextlib import ExitStack
+from unittest.mock import patch
 
 import grpc
 import pytest
 
 from hsm_pool.client import real_clock
+from hsm_pool.client.aio import AsyncPool
 from hsm_pool.client.errors import PoolUnreachable
 from hsm_pool.client.transport import channels, handshakes
+from hsm_pool.client.transport.call_queue import CallQueue
 from hsm_pool.errors import KeyNotFound
 from tests.selection import full_only
 from tests.support.slow_link import dropped_packets, paused_server, slow_link
@@ -18,7 +22,7 @@ from tests.unit.client.protocol_server import refuse
 
 IDLE, CONNECTING, READY, FAILED, _ = grpc.ChannelConnectivity
 OPTIONS = channels.OPTIONS
-LAG_SECONDS_MAX = handshakes._LAG_SECONDS_MAX
+LIMITS = {name: getattr(handshakes, name) for name in ("_LAG_SECONDS_MAX", "_SLOW_SECONDS")}
 CALLS = {
     "read": ({}, ["get_key", "one"]),
     "write": ({}, ["purge_deleted_key", "one"]),
@@ -31,7 +35,15 @@ CALLS = {
 def product_limits(servers, monkeypatch):
     """Undo the longer limits of the ``servers`` fixture."""
     monkeypatch.setattr(channels, "OPTIONS", OPTIONS)
-    monkeypatch.setattr(handshakes, "_LAG_SECONDS_MAX", LAG_SECONDS_MAX)
+    for name, seconds in LIMITS.items():
+        monkeypatch.setattr(handshakes, name, seconds)
+
+
+def behind_slow_links(servers, latency, stack):
+    entries = servers.connection.partitions
+    return servers.at(
+        {each.index: stack.enter_context(slow_link(each.endpoint, latency)) for each in entries}
+    )
 
 
 @pytest.mark.slow
@@ -40,12 +52,22 @@ def product_limits(servers, monkeypatch):
 def test_a_new_client_connects_over_a_slow_link(servers, product_limits, open_client, kind, latency):
     options, call = CALLS[kind]
     with ExitStack() as stack:
-        endpoints = {
-            entry.index: stack.enter_context(slow_link(entry.endpoint, latency))
-            for entry in servers.connection.partitions
-        }
-        open_client(servers.at(endpoints), timeout_seconds=60, **options)(*call)
+        open_client(behind_slow_links(servers, latency, stack), timeout_seconds=60, **options)(*call)
     assert any(partition.calls for partition in servers.partitions)
+
+
+@pytest.mark.slow
+def test_the_burst_of_a_new_client_waits_for_a_slow_handshake(servers, product_limits):
+    """Calls that failed at every partition would make the others wait for the retry budget."""
+
+    async def burst(connection):
+        async with AsyncPool(connection, timeout_seconds=60) as pool:
+            calls = asyncio.gather(*(pool.get_key("one") for _ in range(20)))
+            with patch.object(CallQueue, "back_off", side_effect=AssertionError("a round has failed")):
+                await calls
+
+    with ExitStack() as stack:
+        asyncio.run(burst(behind_slow_links(servers, 1.3, stack)))
 
 
 @pytest.mark.slow
@@ -105,6 +127,13 @@ class Timeline:
             return False, pytest.approx(self.now, abs=0.1)
         return True, pytest.approx(self.now, abs=0.1)
 
+    def wait_for_any(self):
+        """Return when a call can make its first attempt, and the partitions that it should try last."""
+        slow = []
+        while pause := self.handshakes.pause_for_any(10, slow.append):
+            self.now += pause
+        return pytest.approx(self.now, abs=0.1), slow
+
 
 NEVER = (99, READY)
 
@@ -124,8 +153,41 @@ def test_a_call_waits_until_the_partition_lags_behind_another(monkeypatch, ends,
     assert Timeline(monkeypatch, ends).wait() == expected
 
 
+@pytest.mark.parametrize(
+    ("ends", "expected"),
+    [
+        ([(0, FAILED)] * 3, (0, [])),
+        ([(0, FAILED), (0, READY), (0.1, READY)], (0, [])),
+        ([NEVER, (0, READY), (0, READY)], (0.25, [0])),
+        ([(3, READY), (3.3, READY), (3.3, READY)], (3, [1, 2])),
+        ([(0, FAILED), NEVER, (3, READY)], (3, [1])),
+    ],
+    ids=["all refused", "one refused", "paused", "slow link", "faults behind a slow link"],
+)
+def test_the_first_attempt_waits_for_any_connection(monkeypatch, ends, expected):
+    assert Timeline(monkeypatch, ends).wait_for_any() == expected
+
+
+def test_the_wait_for_any_connection_ends_at_the_deadline(monkeypatch):
+    timeline = Timeline(monkeypatch, [NEVER, (0, FAILED), NEVER])
+    with pytest.raises(PoolUnreachable):
+        timeline.wait_for_any()
+    assert timeline.now == pytest.approx(10)
+
+
+def test_a_lost_connection_does_not_delay_a_call_while_another_is_open(monkeypatch):
+    timeline = Timeline(monkeypatch, [(0, READY)] * 3)
+    timeline.wait_for_any()
+    timeline.asked = {1, 2}
+    timeline.ends = [NEVER, (0, READY), (0, READY)]
+    before = timeline.now
+    timeline.wait_for_any()
+    assert timeline.now == before
+
+
 def test_a_fast_handshake_opens_no_other_connection(monkeypatch):
     timeline = Timeline(monkeypatch, [(0.1, READY)] * 3)
+    timeline.wait_for_any()
     timeline.wait()
     assert timeline.asked == {0}
 
