@@ -244,6 +244,7 @@ _RENAMED: Final = {
     "partition.observability.short_start": "common.process.fast_imports",
     "partition.passes": "partition.runtime.jobs.periodic_job",
     "partition.runtime.due_work": "partition.runtime.jobs.scheduled_work",
+    "partition.runtime.healing": "partition.runtime.key_transfer",
     "partition.runtime.passes": "partition.runtime.jobs.periodic_job",
     "partition.runtime.store_upkeep": "partition.runtime.jobs.store_maintenance",
     "partition.runtime.unproved_download": "partition.ceremony.unverified_download",
