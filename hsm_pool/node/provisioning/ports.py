@@ -6,6 +6,7 @@ import errno
 import random
 import socket
 from collections.abc import Collection, Iterable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -257,10 +258,12 @@ def _find_listener(port: int) -> int | None:
 
 
 def _has_open(process: Path, sockets: set[str]) -> bool:
-    try:
-        return any(str(file.readlink()) in sockets for file in (process / "fd").iterdir())
-    except OSError:  # the process has exited or belongs to another user
-        return False
+    with suppress(OSError):  # the process has exited or belongs to another user
+        for file in (process / "fd").iterdir():
+            with suppress(FileNotFoundError):  # the process has closed this descriptor meanwhile
+                if str(file.readlink()) in sockets:
+                    return True
+    return False
 
 
 def _command(process_id: int | None) -> list[str]:
