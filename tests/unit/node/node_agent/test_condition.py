@@ -155,7 +155,7 @@ def test_a_partitions_counters_are_checked(tmp_path, name, content, is_damaged):
     assert file_check.is_partition_damaged(tmp_path) == is_damaged
 
 
-def corrupt_the_log(store):
+def corrupt_the_length_of_a_record(store):
     segment = member_logs.segment_of(store)
     with segment.open("r+b") as file:
         offsets = member_logs.record_offsets(file.read(1024 * 1024))
@@ -163,10 +163,10 @@ def corrupt_the_log(store):
         file.write(b"\x7f")
 
 
-def corrupt_the_last_record(store):
+def corrupt_a_record(store, position):
     with member_logs.segment_of(store).open("r+b") as file:
-        *_, last = wal_frames.frames(file)
-        file.seek(last.offset + wal_frames.HEADER_BYTES + last.record_bytes - 1)
+        frame = list(wal_frames.frames(file))[position]
+        file.seek(frame.offset + wal_frames.HEADER_BYTES + frame.record_bytes - 1)
         byte = file.read(1)[0]
         file.seek(-1, os.SEEK_CUR)
         file.write(bytes([byte ^ 1]))
@@ -198,8 +198,8 @@ def test_the_files_of_a_real_member_count_as_damaged_exactly_if_etcd_rejects_the
             database.unlink,
             lambda: database.write_bytes(older),
             lambda: corrupt_the_length_of_a_key(database),
-            lambda: corrupt_the_log(store),
-            lambda: corrupt_the_last_record(store),
+            lambda: corrupt_a_record(store, -10),
+            lambda: corrupt_a_record(store, -1),
         ]
         for number, damage in enumerate(damages):
             copy(intact, store)
@@ -209,6 +209,10 @@ def test_the_files_of_a_real_member_count_as_damaged_exactly_if_etcd_rejects_the
             assert file_check.is_store_damaged(store), number
     finally:
         members.close()
+    # Only etcd 3.4 rejects this. Later versions cut the log there, which the log's mark reveals.
+    copy(intact, store)
+    corrupt_the_length_of_a_record(store)
+    assert file_check.is_store_damaged(store)
     with member_logs.segment_of(intact).open("r+b") as file:  # a write that a power cut has interrupted
         *_, last = wal_frames.frames(file)
         file.seek(last.end)
