@@ -40,8 +40,7 @@ HEALING_STATES: Final = {
     "NO_REPORT": f"{_NO_REPAIR} the node's agent has not reported a cause: its machine may be off, "
     "or a hang may be less than a minute old",
     "NOT_CURABLE": f"{_NO_REPAIR} nothing shows yet that a replacement would help",
-    "NEEDS_OPERATOR": f"{_NO_REPAIR} of signs of tampering, a rollback or faulty firmware, "
-    "or because a node's agent could not finish it",
+    "NEEDS_OPERATOR": f"{_NO_REPAIR} of signs of tampering, a rollback or faulty firmware",
     "CONTROLLER_SILENT": f"{_NO_REPAIR} the controller is stopped or hung",
 }
 """The text for each mhsm.enclave.v1.HealingState."""
@@ -87,13 +86,17 @@ class Redundancy:
     goal_halted: bool = False
     """Whether an operator's goal has halted while automatic healing is on."""
     lost_audit_logs: Collection[int] = ()
+    controller_unheard_seconds: int = 0
+    """How long ago the controller last reached any of the partitions that have reported."""
 
     def lines(self) -> Iterator[str]:
         if self.summary:
             yield f"failure tolerance: {self.summary}"
             states = (f"{each.index} {each.health.lower().replace('_', ' ')}" for each in self.store_members)
             yield f"etcd members: {', '.join(states)}"
-        if self.auto_heal:
+        if self.auto_heal == "NEEDS_OPERATOR" and self.repair_obstacles:
+            yield f"automatic healing: {_NO_REPAIR} a node's agent could not finish it"
+        elif self.auto_heal:
             yield f"automatic healing: {HEALING_STATES[self.auto_heal]}"
 
     def to_document(self) -> dict[str, Any]:
@@ -164,6 +167,9 @@ def assess(connection: Connection, rows: list[PartitionStatus], reports: _Report
         stranded_members={node for report in reports.values() for node in report.stranded_members},
         goal_halted=any(report.goal_halted for report in reports.values()),
         lost_audit_logs={index for index, report in reports.items() if report.audit_log_lost},
+        controller_unheard_seconds=min(
+            (each.controller_silent_seconds for each in reports.values()), default=0
+        ),
     )
 
 

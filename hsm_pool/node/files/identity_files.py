@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -29,13 +30,21 @@ def private_key_error(content: bytes) -> str:
 
 
 def errors(directory: Path, node: Path) -> dict[Path, str]:
-    """Return why each invalid file is invalid. Skip what this user cannot read, and what a start reissues."""
+    """Check all files of a node, and for node 0 those of the controller, whose CA it trusts."""
+    folders = [node / name for name in ("pki", "platform", "owner")]
+    if node.name == "0":
+        folders.append(directory / "fabric")
+    return errors_among(directory, [path for folder in folders for path in _list(folder)])
+
+
+def errors_among(directory: Path, paths: Sequence[Path]) -> dict[Path, str]:
+    """Return why each invalid file is invalid. Skip what this user cannot read."""
     contents = {}
     roots = [directory / PLATFORM_ROOT, directory / OWNER_ROOT]
-    for path in (*roots, *(each for name in ("pki", "platform", "owner") for each in _list(node / name))):
-        if path.suffix in {".crt", ".key"} and not path.name.startswith(("cloud", "sealing")):
-            with suppress(OSError):
-                contents[path] = read_regular_file(path, _FILE_BYTES_MAX)
+    wanted = [path for path in paths if path.suffix in {".crt", ".key", ".pem"} and path.stem != "sealing"]
+    for path in (*roots, *wanted):
+        with suppress(OSError):
+            contents[path] = read_regular_file(path, _FILE_BYTES_MAX)
     chains = {path: _certificates(content) for path, content in contents.items() if path.suffix == ".crt"}
     found = {path: _NO_CERTIFICATE for path, chain in chains.items() if not chain}
     # A file without a key beside it has CA certificates, which are self-signed.
@@ -45,15 +54,19 @@ def errors(directory: Path, node: Path) -> dict[Path, str]:
             found[path] = "a certificate's signature is invalid"
     authorities = [each for path in trusted for each in chains[path]]
     # Without all CAs, a certificate from an unknown one may well be valid.
-    knows_all = not found and all(path in chains for path in _trusted_files(roots, chains))
+    expected = [*_trusted_files(roots, chains), *(path for path in wanted if path.suffix == ".crt")]
+    knows_all = not found and all(path in chains for path in expected)
     for path, chain in chains.items():
         if path in found or path in trusted:
             continue
         key_file = path.with_suffix(".key")
         if knows_all and not _is_issued_by(chain[0], [*authorities, *chain[1:]]):
-            found[path] = "no CA of the pool has signed this certificate"
-        elif key_file in contents and (error := _key_error(contents[key_file], chain[0])):
+            found[path] = "no CA of the pool has signed it, or a *-trusted.crt file was replaced"
+        elif key_file in contents and (error := _key_error(contents[key_file], chain[0], path.name)):
             found[key_file] = error
+    for path, content in contents.items():
+        if path.suffix == ".pem" and (error := _bundle_error(content)):
+            found[path] = error
     return {path: error for path, error in found.items() if path not in roots}
 
 
@@ -91,11 +104,17 @@ def _is_issued_by(certificate: x509.Certificate, candidates: list[x509.Certifica
     return False
 
 
-def _key_error(content: bytes, certificate: x509.Certificate) -> str:
+def _bundle_error(content: bytes) -> str:
+    """Check a file that has both a certificate and its key."""
+    chain = _certificates(content)
+    return _key_error(content, chain[0], "its certificate") if chain else _NO_CERTIFICATE
+
+
+def _key_error(content: bytes, certificate: x509.Certificate, name: str) -> str:
     key = _private_key(content)
     if key is None:
         return _NO_KEY
     with suppress(*_INVALID):
         if key.public_key() == certificate.public_key():
             return ""
-    return "it is not the key of the certificate beside it"
+    return f"the key does not match {name}, so one of the two was changed"

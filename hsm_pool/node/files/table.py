@@ -268,6 +268,7 @@ KINDS: Final = (
     Kind(
         Recovery.GENERATED, _pairs(*_in("pki", "cloud-ca", "storage-ca", "storage-services-ca")), checks.pem
     ),
+    Kind(Recovery.GENERATED, ("nodes/N/pki/cloud*.pem",), checks.pem),
     Kind(Recovery.GENERATED, ("clients/*.pin",), checks.at_least(16)),
     Kind(Recovery.GENERATED, ("cloud-clients/*.p12",), checks.der),
     Kind(

@@ -129,7 +129,9 @@ def _identities(directory: Path) -> Iterator[Damage]:
             name = str(path.relative_to(directory))
             kind = table.kind_of(name)
             assert kind
-            yield Damage(directory, name, "damaged", kind, Recovery.REQUIRED, error, is_edited=False)
+            # A start overwrites the generated files. It reissues the others only if they are incomplete.
+            recovery = Recovery.GENERATED if kind.recovery is Recovery.GENERATED else Recovery.REQUIRED
+            yield Damage(directory, name, "damaged", kind, recovery, error, is_edited=False)
 
 
 def _firmware_states(directory: Path) -> Iterator[Damage]:

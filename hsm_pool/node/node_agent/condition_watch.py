@@ -138,8 +138,10 @@ class ConditionWatch:
         """Publish a new report, and return whether the node is healthy and its partition verified."""
         began_at = time.monotonic()
         facts = self._collect()
-        if condition_rule.curable_condition(facts):
+        is_curable = condition_rule.curable_condition(facts) is not None
+        if is_curable:
             self._obstacles.query_database()
+        self._obstacles.check_identity({each.run_as for each in self._processes}, is_needed=is_curable)
         obstacle = self._obstacles.find()
         condition = condition_rule.condition_of(facts._replace(can_be_replaced=obstacle is None))
         _, before = self._latest

@@ -10,7 +10,7 @@ import os
 import re
 import shutil
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import astuple
 from pathlib import Path
@@ -21,7 +21,7 @@ from hsm_pool.common.process import process_environment
 from hsm_pool.common.settings import NodeSettings, PartitionSettings
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.etcd import database_size
-from hsm_pool.node.node_agent import partition_admission
+from hsm_pool.node.node_agent import file_attributes, identity_check, partition_admission
 from hsm_pool.node.process_control import processes
 from hsm_pool.partition.sandbox.confinement import HeldFiles
 
@@ -32,6 +32,8 @@ _LOG_MIB: Final = 128
 """A new etcd member preallocates two log segments of 64 MB."""
 _NEIGHBOR_MIB: Final = 80
 """Another node on the same disk must still be able to begin a log segment, and to write its audit log."""
+_INODES: Final = 100
+"""A replacement creates about 20 files, and the other nodes on the disk must be able to create some too."""
 _QUERY_SECONDS: Final = 20.0 * process_environment.timeout_factor()
 _QUERY_INTERVAL_SECONDS: Final = 15.0
 _MOUNT_POINT_FIELD: Final = 4
@@ -77,6 +79,31 @@ class ObstacleCheck:
         self._database_bytes = 0
         self._query_due_at = 0.0
         self._query_failed = False
+        self._file_versions = self._read_file_versions()
+        self._files_due_at = 0.0
+        self._invalid_file = ""
+
+    def check_identity(self, users: Collection[processes.RunAs | None], *, is_needed: bool) -> None:
+        """Parse the needed files if one has changed, or if a repair ``is_needed``. This is slow.
+
+        ``users`` are those of the partition and of the member. The agent's own user cannot read their files.
+        """
+        versions = self._read_file_versions()
+        is_due = (is_needed or bool(self._invalid_file)) and time.monotonic() >= self._files_due_at
+        if versions == self._file_versions and not is_due:
+            return
+        self._file_versions = versions
+        command = identity_check.command(self._node, [*self._needed_files, *astuple(self._settings.identity)])
+        results = (processes.output_of(command, user, _QUERY_SECONDS) for user in users)
+        self._invalid_file = next(filter(None, results), "")
+        self._files_due_at = time.monotonic() + _QUERY_INTERVAL_SECONDS
+
+    def _read_file_versions(self) -> dict[str, int]:
+        versions = {}
+        for file in self._needed_files:
+            with suppress(OSError):
+                versions[file] = os.stat(file).st_ctime_ns  # noqa: PTH116 - pathlib costs more than the call
+        return versions
 
     def note_database(self, size_bytes: int) -> None:
         """Record the size of the database of this node's member, while that member works."""
@@ -106,6 +133,8 @@ class ObstacleCheck:
             name = file.replace(str(self._node), self._name, 1)
             message = f"{name}, which the node's settings name, is missing or empty"
             yield Obstacle(ObstacleKind.FILE_MISSING, message)
+        if self._invalid_file:
+            yield Obstacle(ObstacleKind.FILE_MISSING, self._invalid_file)
         if self._is_sandbox_outdated():
             message = (
                 f"the sandbox of the node agent refers to files that were replaced, such as {self._name}"
@@ -118,12 +147,19 @@ class ObstacleCheck:
             if os.fsencode(directory.parent.resolve() / directory.name) in mount_points:
                 message = f"{self._name}/{directory.name} is a mount point, so it cannot be moved aside"
                 yield Obstacle(ObstacleKind.MOUNT_POINT, message)
+            if file_attributes.is_protected(directory):
+                message = f"{self._name}/{directory.name} is immutable or append-only (see lsattr -d)"
+                yield Obstacle(ObstacleKind.NOT_WRITABLE, message)
         database_bytes = self._database_bytes if self._settings.store_member else None
         required = required_mebibytes(database_bytes, self._count_neighbors())
         if shutil.disk_usage(self._node).free < required * _MIB:
             yield Obstacle(
                 ObstacleKind.NO_SPACE, f"the disk of {self._name} has less than {required} MiB free"
             )
+        disk = os.statvfs(self._node)
+        if disk.f_files and disk.f_favail < _INODES:  # a file system without a limit reports none
+            message = f"the disk of {self._name} has fewer than {_INODES} free inodes"
+            yield Obstacle(ObstacleKind.NO_SPACE, message)
 
     def _is_sandbox_outdated(self) -> bool:
         """Landlock denies access to a replaced file, but most of the files do not matter to a replacement."""

@@ -17,7 +17,7 @@ _REMEDIES: Final[dict[str, tuple[str, Manual]]] = {
         Manual.FILES,
     ),
     ObstacleKind.NOT_WRITABLE: (
-        "make the node's directory writable; its file system may have become read-only",
+        "make that directory writable; its file system may have become read-only",
         Manual.FILES,
     ),
     ObstacleKind.FILE_MISSING: (
@@ -62,7 +62,8 @@ def obstacles(observed: Observations) -> Iterator[Finding]:
         is_needed = health.node_conditions.get(node) is NodeCondition.NEEDS_OPERATOR
         is_needed = is_needed or node in health.stranded_members
         if health.auto_heal or is_needed or repairs.may_be_damaged(observed, observed.rows[node]):
-            message = f"partition {node} cannot be replaced: {obstacle.message}"
+            need = " needs a repair, but" if is_needed else ""
+            message = f"partition {node}{need} cannot be replaced: {obstacle.message}"
             step = _remedy(observed, node, obstacle.kind)
             yield Finding(Code.REPAIR_BLOCKED, message, observed.node_effect, node, (step,))
 

@@ -15,7 +15,7 @@ from hsm_pool.status.checks import repairs
 from hsm_pool.status.findings import Code, Effect, Finding, Manual, Step, words
 from hsm_pool.status.observations import Observations, PausedProcess
 from hsm_pool.status.process_failures import FAILURES_SHOWN, PROCESSES
-from hsm_pool.status.redundancy import Problem
+from hsm_pool.status.redundancy import CONTROLLER_SILENT_SECONDS_MAX, Problem
 from hsm_pool.status.rows import PROXIED, PartitionStatus
 
 _KILL_OPTIONS: Final = {
@@ -31,6 +31,9 @@ _SHARED_PROCESSES: Final = {
     "fabric_controller": ("the fabric controller is paused", Effect.LESS_REDUNDANCY),
     "token_issuer": ("the token issuer is paused, so Azure programs cannot sign in", Effect.SIGN_IN_FAILS),
 }
+_DECLARE_LOST: Final = Step(
+    words("mhsm help audit"), 'then declare the old log lost ("A lost log")', manual=Manual.REVIEW
+)
 _OPEN_PORT: Final = Step(
     words("mhsm help machines"), "open the port, or fix the name or the route", manual=Manual.NETWORK
 )
@@ -71,11 +74,22 @@ def controller(observed: Observations) -> Iterator[Finding]:
             command = words("mhsm kill 0 --what controller")
             steps = (Step(command, "the supervisor then restarts it", observed.machine_of(0), manual=None),)
         yield Finding(Code.CONTROLLER_SILENT, message, Effect.LESS_REDUNDANCY, None, steps)
+    elif _is_controller_cut_off(observed):
+        seconds = observed.health.controller_unheard_seconds
+        message = f"fabric controller: it runs, but has reached no partition for {seconds} s"
+        step = Step(text="check the certificates and settings in fabric/", manual=Manual.REVIEW)
+        yield Finding(Code.CONTROLLER_SILENT, message, Effect.LESS_REDUNDANCY, None, (step,))
     for problem in _problems(observed, "fabric_controller"):
         steps = ()
         if first.responds and not observed.controller_is_silent:
             steps = (_OPEN_PORT,) if first.is_here else (repairs.status_on(0), _ELSE_OPEN_PORT)
         yield Finding(Code.CONTROLLER_SILENT, problem.message, Effect.LESS_REDUNDANCY, problem.index, steps)
+
+
+def _is_controller_cut_off(observed: Observations) -> bool:
+    """On three machines, each partition's silence is a problem of its own."""
+    is_unheard = observed.health.controller_unheard_seconds > CONTROLLER_SILENT_SECONDS_MAX
+    return is_unheard and observed.controller_runs and not _problems(observed, "fabric_controller")
 
 
 def damaged_files(observed: Observations) -> Iterator[Finding]:
@@ -299,7 +313,9 @@ def audit_logs(observed: Observations) -> Iterator[Finding]:
             verify = Step(words("mhsm audit verify"), manual=Manual.REVIEW)
             text = f"if that log is damaged or old, move nodes/{node}/audit away while its node is stopped"
             new_log = Step(text=text, machine=observed.machine_of(node), manual=Manual.FILES)
-            yield Finding(Code.AUDIT_NOT_COSIGNED, message, Effect.NONE, node, (verify, new_log))
+            yield Finding(
+                Code.AUDIT_NOT_COSIGNED, message, Effect.NONE, node, (verify, new_log, _DECLARE_LOST)
+            )
 
 
 def _new_audit_log(observed: Observations, node: int) -> tuple[Step, ...]:
@@ -307,7 +323,7 @@ def _new_audit_log(observed: Observations, node: int) -> tuple[Step, ...]:
     text = f"move what is left of nodes/{node}/audit away, and restart the node, which begins a new log:"
     return (
         Step(words(f"mhsm kill {node} --what agent"), text, machine, manual=Manual.FILES),
-        Step(words("mhsm help audit"), 'then declare the old log lost ("A lost log")', manual=Manual.REVIEW),
+        _DECLARE_LOST,
     )
 
 

@@ -194,6 +194,12 @@ def test_a_file_that_keeps_a_process_down_precedes_other_machines(name, symptom,
     assert diagnose(replace(running, **symptom))[0].code is Code.FILE_DAMAGED
 
 
+@pytest.mark.parametrize(("seconds", "codes"), [(20, []), (21, [Code.CONTROLLER_SILENT])])
+def test_a_running_controller_that_reaches_no_partition_is_a_finding(seconds, codes):
+    observed = observe(health=Redundancy(controller_unheard_seconds=seconds), controller_runs=True)
+    assert [finding.code for finding in diagnose(observed)] == codes
+
+
 @pytest.mark.parametrize("state", ["UNREACHABLE", "STARTING", "HEALING"])
 def test_a_partition_that_is_about_to_serve_is_not_replaced_without_a_drain(state):
     starting = {"state": state, "failures": {"store_member": 4}}

@@ -76,6 +76,7 @@ def test_a_changed_bit_in_any_key_or_certificate_of_a_node_names_that_file(pool,
     rng = random.Random(seed)
     files = [file for file in sorted(pool.glob("nodes/1/*/*")) if file.read_bytes().startswith(b"-----BEGIN")]
     assert len(files) > 20
+    files += [pool / f"fabric/controller{end}" for end in (".crt", ".key", "-trusted.crt")]
     for file in files:
         intact = file.read_bytes()
         file.write_bytes(flip_bit_of_der(intact, rng))

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import fcntl
 import itertools
+import os
 import shutil
+import struct
 import subprocess
 import threading
 from dataclasses import replace
@@ -12,11 +15,13 @@ from types import SimpleNamespace
 import pytest
 
 from hsm_pool.common.health.node_condition import LocalState, NodeCondition, NodeReport, ObstacleKind
+from hsm_pool.data_directory import node_settings
 from hsm_pool.node.etcd.disk_rule import Disk, Record, State
 from hsm_pool.node.node_agent import condition_rule, condition_watch, repair_obstacles
 from hsm_pool.node.node_agent.condition_rule import Facts
 from hsm_pool.node.node_agent.condition_watch import ConditionWatch
 from hsm_pool.node.node_agent.repair_obstacles import ObstacleCheck
+from hsm_pool.node.provisioning.layout import NewPool, provision
 from hsm_pool.partition.sandbox.confinement import HeldFiles
 from tests.support.kernel import needs_mounts
 from tests.support.running_pool import until
@@ -88,6 +93,51 @@ def test_a_deleted_directory_is_named_and_needs_a_new_agent_once_it_is_back(dire
     shutil.copytree(moved, directory)
     assert check.find().kind == ObstacleKind.AGENT_OUTDATED
     assert ObstacleCheck(settings, [str(key)], HeldFiles([directory])).find() is None
+
+
+@pytest.mark.parametrize(
+    ("total", "available", "is_obstacle"), [(1000, 100, False), (1000, 99, True), (0, 0, False)]
+)
+def test_a_replacement_needs_inodes(directory, free, monkeypatch, total, available, is_obstacle):
+    monkeypatch.setattr(os, "statvfs", lambda _: SimpleNamespace(f_files=total, f_favail=available))
+    assert (ObstacleCheck(node(directory, 1)).find() is not None) is is_obstacle
+
+
+@needs_mounts
+@pytest.mark.parametrize("flag", [0x10, 0x20], ids=["immutable", "append-only"])
+def test_a_protected_directory_cannot_be_moved_aside(directory, free, flag):
+    get_flags, set_flags = 0x80086601, 0x40086602  # see ioctl_iflags(2)
+    check = ObstacleCheck(node(directory, 1))
+    descriptor = os.open(directory / "store", os.O_RDONLY)
+    before = fcntl.ioctl(descriptor, get_flags, bytes(4))
+    fcntl.ioctl(descriptor, set_flags, struct.pack("I", struct.unpack("I", before)[0] | flag))
+    try:
+        obstacle = check.find()
+    finally:
+        fcntl.ioctl(descriptor, set_flags, before)
+        os.close(descriptor)
+    assert obstacle.message.startswith("nodes/0/store is immutable")
+    assert check.find() is None
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["pki/store-peer.key", "pki/peer.crt", "platform/platform.key"])
+@pytest.mark.parametrize("is_older_than_agent", [False, True])
+def test_an_invalid_identity_is_an_obstacle_until_it_is_restored(tmp_path, free, name, is_older_than_agent):
+    provision(tmp_path / "pool", NewPool(attended=False, recoverable_days=7, etcd_binary="/bin/true"))
+    settings = node_settings.agent(tmp_path / "pool", 1)
+    files = repair_obstacles.identity_files(settings, node_settings.partition(tmp_path / "pool", 1))
+    file = tmp_path / "pool/nodes/1" / name
+    intact = file.read_bytes()
+    check = ObstacleCheck(settings, files)
+    file.write_text("garbage")
+    if is_older_than_agent:
+        check = ObstacleCheck(settings, files)
+    check.check_identity([None], is_needed=is_older_than_agent)
+    assert check.find().message.startswith(f"nodes/1/{name} is invalid: ")
+    file.write_bytes(intact)
+    check.check_identity([None], is_needed=False)
+    assert check.find() is None
 
 
 @pytest.fixture
