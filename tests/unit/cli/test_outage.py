@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import json
 import re
+import socket
 from contextlib import closing
+from dataclasses import replace
 
 import pytest
 from click.testing import CliRunner
 
 from hsm_pool.cli.pool import status_command
+from hsm_pool.cli.pool.up import start_readiness
 from hsm_pool.cli.pool.up.start_readiness import Readiness
 from hsm_pool.client import calls
+from hsm_pool.client.connection import RestConnection
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.health.fault_cause import FaultCause
 from hsm_pool.common.health.member_health import MemberHealth
@@ -105,6 +109,22 @@ def test_a_start_waits_until_it_is_known_whether_the_pool_serves(
     with closing(Readiness()) as readiness:
         progress = readiness.check(connection, first_only=False)
     assert (progress.states is not None, progress.serves) == (is_ready, serves)
+
+
+def test_a_start_waits_until_the_rest_port_listens(api_pool, monkeypatch):
+    monkeypatch.setattr(Pool, "partition_status", lambda *_: SERVING)
+    monkeypatch.setattr(start_readiness, "_REST_PORT_SECONDS", 60)
+    connection = api_pool.connection
+    monkeypatch.setattr(type(connection.partitions[0]), "is_here", True)
+    for entry in connection.partitions:
+        entry.process_ids["partition"] = 1
+    with socket.socket() as port, closing(Readiness()) as readiness:
+        port.bind(("127.0.0.1", 0))
+        rest = RestConnection(f"https://127.0.0.1:{port.getsockname()[1]}", *[""] * 5)
+        connection = replace(connection, rest=rest)
+        assert readiness.check(connection, first_only=False).states is None
+        port.listen()
+        assert readiness.check(connection, first_only=False).serves
 
 
 @pytest.mark.parametrize(

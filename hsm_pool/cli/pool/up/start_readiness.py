@@ -32,6 +32,8 @@ _CALL_SECONDS = 1.0
 _SILENT = "it does not respond yet"
 _DISK_REPORT_SECONDS = 2.0
 """How long a partition must run before a machine that has lost its disk is expected to have told it."""
+_REST_PORT_SECONDS = 2.0
+"""A port that stays closed for longer has another cause, which must not fail the start."""
 
 
 class Progress(NamedTuple):
@@ -65,6 +67,7 @@ class Readiness:
         """The failures of the current check, other than slowness."""
         self._lost_disks: set[int] = set()
         self._responds_since: float | None = None
+        self._serves_since: float | None = None
 
     def close(self) -> None:
         while self._clients:
@@ -102,12 +105,23 @@ class Readiness:
         serves = any(status.fresh for status in self._statuses.values())
         if not serves and any(map(_expects_lease, self._statuses.values())):
             return Progress(None, "no partition has a lease yet")
+        if serves and self._awaits_rest_port(connection):
+            return Progress(None, "the REST port does not accept connections yet")
         if skipped is not None:
             states.insert(skipped, enclave_pb2.PARTITION_STATE_STARTING)
         return Progress(states, serves=serves)
 
     def is_ready(self, connection: Connection, index: int) -> bool:
         return self._state(connection, index)[0] in _READY
+
+    def _awaits_rest_port(self, connection: Connection) -> bool:
+        """A partition listens on the shared port only once it has noticed that it serves."""
+        if connection.rest is None or connection.is_machine_directory:
+            return False
+        if self._serves_since is None:
+            self._serves_since = time.monotonic()
+        is_early = time.monotonic() - self._serves_since < _REST_PORT_SECONDS
+        return is_early and not _listens(connection.rest.url.removeprefix("https://"))
 
     def _states_elsewhere(self, connection: Connection) -> list[PartitionState.ValueType | None]:
         others = (entry for entry in connection.partitions if not entry.is_here)
