@@ -114,7 +114,9 @@ def _reader_is_down(observed: Observations, file: damage.Damage) -> bool:
     if (node := table.node_of(file.name)) is not None:
         return not observed.rows[node].responds
     if file.name.startswith("fabric/"):
-        return observed.controller_is_silent or not observed.controller_runs
+        return (
+            observed.controller_is_silent or not observed.controller_runs or _is_controller_cut_off(observed)
+        )
     return bool(observed.cloud_failures)
 
 

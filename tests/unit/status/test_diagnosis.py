@@ -198,6 +198,12 @@ def test_a_file_that_keeps_a_process_down_precedes_other_machines(name, symptom,
 def test_a_running_controller_that_reaches_no_partition_is_a_finding(seconds, codes):
     observed = observe(health=Redundancy(controller_unheard_seconds=seconds), controller_runs=True)
     assert [finding.code for finding in diagnose(observed)] == codes
+    (cause,) = (
+        each
+        for each in diagnose(replace(observed, files=damaged("fabric/controller.crt")))
+        if each.code is Code.FILE_DAMAGED
+    )
+    assert (cause.effect is not Effect.NONE) == bool(codes)
 
 
 @pytest.mark.parametrize("state", ["UNREACHABLE", "STARTING", "HEALING"])
