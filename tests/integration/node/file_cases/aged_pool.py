@@ -1,4 +1,4 @@
-"""A pool with automatic healing and its own token issuer, whose etcd members have taken a snapshot."""
+"""A pool with automatic healing, whose etcd members have taken a snapshot."""
 
 from __future__ import annotations
 
@@ -34,8 +34,9 @@ _PRINCIPAL = "11111111-1111-1111-1111-111111111111"
 class AgedPool(OneMachine):
     """``root`` has the pool and the files that its settings name. ``older`` is an earlier copy of it."""
 
-    def __init__(self, home):
+    def __init__(self, home, variant):
         super().__init__(home, attended=False)
+        self._variant = variant
         self.root = home / "hsm"
         self.older = home / "older"
         self.has_lost_log = False
@@ -47,17 +48,19 @@ class AgedPool(OneMachine):
         if supervisor_process_id(self.operator):
             self.power_off(0)
 
-    def restore(self, *, with_history):
+    def restore(self):
         """Return to the prepared state, in which the pool is stopped. The first call prepares it."""
         saved = self.home / "saved"
         if not saved.exists():
-            self._prepare(with_history=with_history)
+            self._prepare()
             copy(self.root, saved)
         copy(saved, self.root)
 
-    def _prepare(self, *, with_history):
+    def _prepare(self):
+        with_history = self._variant == "history"
         shutil.rmtree(self.root, ignore_errors=True)
-        options = self._write_named_files()
+        self.root.mkdir()
+        options = "" if self._variant == "cloud" else self._write_named_files()
         if with_history:
             options += f" --firmware-repository {self._create_repository()}"
         self.use(f"mhsm up --activate --auto-heal {options}")
@@ -129,7 +132,10 @@ class AgedPool(OneMachine):
     def failure_of_clients(self):
         """Return what does not work at some partition, or ""."""
         connection = load_connection(self.operator)
-        token = (self.home / "token").read_text()
+        if self._variant == "cloud":
+            (self.home / "token").unlink(missing_ok=True)
+            self.use("mhsm token --as administrator --output token")
+        token = (self.home / "token").read_text().strip()
         try:
             for index in ALL:
                 with Pool(connection, partition=index, timeout_seconds=5) as client:

@@ -7,7 +7,7 @@ import os
 import random
 import re
 from pathlib import Path
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 NODE = 1
 NODE_DIRECTORY = f"pool/nodes/{NODE}"
@@ -23,8 +23,10 @@ class File(NamedTuple):
     """Relative to the directory that holds the pool. The last file that matches is damaged."""
     changes: bool = False
     """Whether the pool rewrites the file, so that an older copy differs."""
-    needs_history: bool = False
-    """Whether the file exists only in a pool that has its owner's firmware, and has replaced a node."""
+    pool: Literal["new", "history", "cloud"] = "new"
+    """Which pool has the file. All but "cloud" have an external token issuer. "history" also has its owner's
+    firmware, and has replaced a node.
+    """
 
 
 def _of_node(*names, **options):
@@ -35,15 +37,16 @@ _DATABASE = File(f"{NODE_DIRECTORY}/store/member/snap/db", changes=True)
 FILES = [
     *_of_node("node.json", "partition.json", "pki/rest-formats", "pki/client.crt", "pki/peer.key"),
     *_of_node("pki/store-peer-trusted.crt", "platform/sealing.key", "partition/platform-seal"),
-    *_of_node("store-member.json", "pki/cloud-release.pem"),
+    *_of_node("store-member.json"),
+    *_of_node("pki/cloud-release.pem", pool="cloud"),
     *_of_node("audit/records-*.jsonl", "audit/checkpoints-*.jsonl", "audit/peers.json", changes=True),
     *_of_node("partition/incarnation", "partition/head", changes=True),
     _DATABASE,
     *_of_node("store/member/wal/*.wal", changes=True),
     *_of_node("store/member/snap/*.snap"),
-    *_of_node("firmware/floor", "firmware/images/*/hsm_pool/limits.py", needs_history=True),
-    *_of_node("firmware/root.json", needs_history=True),
-    *_of_node("firmware/active.json", "admission.json", changes=True, needs_history=True),
+    *_of_node("firmware/floor", "firmware/images/*/hsm_pool/limits.py", pool="history"),
+    *_of_node("firmware/root.json", pool="history"),
+    *_of_node("firmware/active.json", "admission.json", changes=True, pool="history"),
     *map(File, (TOKEN_KEYS, AUTHORITY_KEYS, AUTHORITY_CA)),
 ]
 

@@ -15,10 +15,10 @@ from tests.support.running_pool import until
 
 def run_case(parent, case, seed):
     """Return how the case has ended. Callers with the same ``parent`` share the preparation of the pool."""
-    home = parent / ("with-history" if case.file.needs_history else "new")
+    home = parent / case.file.pool
     home.mkdir(exist_ok=True)
-    with AgedPool(home) as pool:
-        pool.restore(with_history=case.file.needs_history)
+    with AgedPool(home, case.file.pool) as pool:
+        pool.restore()
         if case.is_running:
             pool.use("mhsm up")
         file = max(pool.root.glob(case.file.pattern))
@@ -62,7 +62,7 @@ def test_each_kind_of_file_of_a_node_has_cases():
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_a_sample(parent, seed):
-    case = random.Random(seed).choice([each for each in CASES if not each.file.needs_history])
+    case = random.Random(seed).choice([each for each in CASES if each.file.pool == "new"])
     print(case, run_case(parent, case, seed))
 
 
