@@ -36,6 +36,14 @@ _USERS = (
     "fixtures managed_hsm",
     "fixtures key_vault",
 )
+_READS = (
+    *(f"mhsm key {command} signer" for command in ("show", "versions", "rotation-policy show")),
+    "mhsm key list",
+    "mhsm key list-deleted",
+    "mhsm vault list",
+    "mhsm region status",
+)
+"""The table has the other commands that only read."""
 _WAITING = ("fixtures calls", "mhsm payment send NC")
 """These actions wait a minute for a paused partition, and change nothing. They run beside the others."""
 _OUTAGE_TIMEOUT_SECONDS = "4"
@@ -43,8 +51,8 @@ _OUTAGE_TIMEOUT_SECONDS = "4"
 
 class Outcome(NamedTuple):
     result: str
-    """"ok", or the exit code and the error's reason."""
-    errors: str
+    """"ok", or the exit code, the error's reason, and whether the failure is definite."""
+    errors: str = ""
     """The end of standard error. It is not compared."""
 
 
@@ -55,8 +63,8 @@ def phases(state_name: str) -> list[list[list[str]]]:
     users = list(_USERS)
     if state_name == "healthy":  # its teardown waits until all partitions serve
         users.append("fixtures chaos")
-    if state.steps:  # it would double the duration of the other states
-        users.append("fixtures calls")
+    if state.steps:  # they would double the duration of the other states
+        users += ["fixtures calls", *_READS]
     table = [step.line.format(**values) for step in state.steps]
     last = [step.line.format(**values) for step in state.last_steps]
     table.append("fixtures controls")  # it resets the pool

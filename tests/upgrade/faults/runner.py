@@ -29,11 +29,18 @@ def _call(function, words, errors):
     sys.exit(function())
 
 
-def _reason(errors):
+def _result(exit_code, errors):
+    """Return "ok", or the exit code with the ``reason`` and ``definite`` fields of the error."""
+    if not exit_code:
+        return "ok"
     try:
-        return json.loads(errors.splitlines()[-1])["error"]["reason"] or ""
+        error = json.loads(errors.splitlines()[-1])["error"]
     except (ValueError, LookupError, TypeError):
-        return ""
+        error = {}
+    result = f"exit {exit_code} {error.get('reason') or ''}".strip()
+    if "definite" in error:
+        result += ", definite" if error["definite"] else ", indefinite"
+    return result
 
 
 def _run(functions, words):
@@ -43,8 +50,7 @@ def _run(functions, words):
         process.join()
         file.seek(0)
         errors = file.read()
-    result = f"exit {process.exitcode} {_reason(errors)}".strip() if process.exitcode else "ok"
-    return {"result": result, "errors": errors[-600:]}
+    return {"result": _result(process.exitcode, errors), "errors": errors[-600:]}
 
 
 def _run_chain(functions, before_each, chain, output):

@@ -154,6 +154,8 @@ _HEALTHY_STEPS = tuple(step for step in outage_table.ACTIVE_POOL if not step.exi
 _OBJECT_STEPS = tuple(step for step in outage_table.ACTIVE_POOL if step.line.split()[1] in {"key", "apply"})
 # "mhsm kill" would resume a partition.
 _OUTAGE_STEPS = tuple(step for step in outage_table.ACTIVE_POOL if step.line.split()[1] != "kill")
+# "mhsm up" would start the pool.
+_STOPPED_STEPS = tuple(step for step in outage_table.ACTIVE_POOL if step.line.split()[1] != "up")
 _outage = partial(State, steps=_OUTAGE_STEPS, serves=False, waits=True)
 
 
@@ -183,6 +185,7 @@ STATES = {
     "drained": State(lambda site: site.run("mhsm-fabric drain 0")),
     "drained-with-regions": State(lambda site: site.run("mhsm-fabric drain 0"), tuple(outage_table.REGIONS)),
     "no-quorum": _outage(_lose_quorum),
+    "stopped": _outage(lambda site: site.run("mhsm down"), steps=_STOPPED_STEPS),
     "locked": State(_lock, kind="attended", serves=False, last_steps=tuple(outage_table.LOCKED_POOL)),
     "inactive": State(lambda _: None, kind="inactive", serves=False, last_steps=tuple(outage_table.NEW_POOL)),
     "machine-off": State(lambda site: site.run("mhsm down", at=site.machines[1]), kind="machines", down=1),

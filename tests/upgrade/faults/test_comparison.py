@@ -3,76 +3,55 @@
 from __future__ import annotations
 
 import functools
-from functools import partial
-from pathlib import Path
 
 import pytest
 
 from tests.support.retries import report_retry
+from tests.upgrade.faults import recordings
 from tests.upgrade.faults.actions import Outcome, observe, phases
-from tests.upgrade.faults.comparison import COMPARED, INTENDED, differences, expected_results
+from tests.upgrade.faults.comparison import INTENDED, allowed_results, differences
 from tests.upgrade.faults.states import STATES
-from tests.upgrade.pool_cache import cache_key
-from tests.upgrade.released import CURRENT, LATEST, VERSION_1_4, VERSION_1_5
+from tests.upgrade.released import CURRENT, LATEST, VERSION_1_4, VERSION_1_5, VERSION_1_7, VERSION_1_8
 
-REGRESSIONS_OF_1_5 = {
-    "all-paused": ("mhsm run -- true",),
-    "fault-latency": ("program AsyncPool burst",),
-    "paused-in-turn": ("program Pool sign-dated",),
-}
-_HARNESS = ("actions.py", "fixture_suite.py", "runner.py", "states.py", "user_programs.py")
+RECORDED = {release: recordings.read(release) for release in recordings.recorded_releases()}
 
 
 def on_pools(test):
-    for mark in (pytest.mark.pool, pytest.mark.slow, pytest.mark.independent, pytest.mark.timeout(3600)):
+    for mark in (pytest.mark.pool, pytest.mark.slow, pytest.mark.independent, pytest.mark.timeout(1800)):
         test = mark(test)
     return test
 
 
-@pytest.fixture
-def observer(request, program_of):
-    """Return a function that observes a release, with a cache, or the checkout for None."""
-    sources = [Path(__file__).with_name(name).read_text() for name in _HARNESS]
-    cache = getattr(request.config, "cache", None)
+def actions_in(state):
+    return {name for phase in phases(state) for chain in phase for name in chain}
 
+
+def assert_no_differences(state, only=()):
     @functools.cache
-    def outcomes(release, state, only, number):
+    def outcomes(number):
         if number:
-            report_retry(f"{state} on {release.version if release else 'the checkout'} after a difference")
-        if release is None:
-            return observe(CURRENT, state, only)
-        digest = cache_key([*sources, phases(state), only])
-        key = f"released-outcomes/{release.version}-{state}-{number}-{digest}"
-        found = cache and cache.get(key, None)
-        if not found:
-            found = observe(program_of(release), state, only)
-            if cache:
-                cache.set(key, found)
-        return {action: Outcome(*outcome) for action, outcome in found.items()}
+            report_retry(f"{state} after a difference")
+        return observe(CURRENT, state, only)
 
-    return lambda release, state, only=(): partial(outcomes, release, state, only)
-
-
-def assert_no_differences(observer, releases, state, only=()):
     lines = []
-    for release in releases:
-        expected = partial(expected_results, release, state)
-        found = differences(observer(release, state, only), observer(None, state, only), expected)
+    for release, recording in RECORDED.items():
+        found = differences(allowed_results(release, state, recording.get(state, {})), outcomes)
         lines += [f"since {release.version}, {action}: {text}" for action, text in found.items()]
     assert not lines, "\n".join(lines)
 
 
 @on_pools
 @pytest.mark.parametrize(
-    ("release", "state", "only"),
+    ("state", "only"),
     [
-        (VERSION_1_4, "all-paused", REGRESSIONS_OF_1_5["all-paused"]),
-        (LATEST, "fault-401", ("mhsm apply seed.yaml", "program Pool get", "program sdk get")),
+        ("all-paused", ("mhsm run -- true",)),
+        ("fault-401", ("mhsm apply seed.yaml", "program Pool get", "program sdk get")),
+        ("drained", ("mhsm status", "mhsm audit query --partition 0", "mhsm audit verify")),
     ],
-    ids=["all-paused", "fault-401"],
+    ids=["all-paused", "fault-401", "drained"],
 )
-def test_a_sample_of_actions_ends_as_on_a_release(observer, release, state, only):
-    assert_no_differences(observer, [release], state, only)
+def test_a_sample_of_actions_ends_as_on_the_releases(state, only):
+    assert_no_differences(state, only)
 
 
 @on_pools
@@ -80,46 +59,75 @@ def test_a_sample_of_actions_ends_as_on_a_release(observer, release, state, only
 @pytest.mark.parametrize(
     "state", [pytest.param(name, marks=pytest.mark.pool(count=1 + ("regions" in name))) for name in STATES]
 )
-def test_every_action_ends_as_on_the_releases(observer, state):
-    assert_no_differences(observer, COMPARED, state)
-
-
-@on_pools
-@pytest.mark.full
-@pytest.mark.parametrize(("state", "only"), REGRESSIONS_OF_1_5.items(), ids=REGRESSIONS_OF_1_5)
-def test_the_comparison_finds_the_regressions_of_1_5(observer, state, only):
-    found = differences(observer(VERSION_1_4, state, only), observer(VERSION_1_5, state, only))
-    assert tuple(found) == only
+def test_every_action_ends_as_on_the_releases(state):
+    assert_no_differences(state)
 
 
 @pytest.mark.parametrize(
-    ("before", "after", "differs"),
+    ("earlier", "later", "state", "action"),
+    [
+        (VERSION_1_4, VERSION_1_5, "all-paused", "mhsm run -- true"),
+        (VERSION_1_4, VERSION_1_5, "fault-latency", "program AsyncPool burst"),
+        (VERSION_1_4, VERSION_1_5, "paused-in-turn", "program Pool sign-dated"),
+        (VERSION_1_7, VERSION_1_8, "drained", "mhsm audit verify"),
+        (VERSION_1_7, VERSION_1_8, "stopped", "mhsm audit export --output export"),
+    ],
+    ids=lambda value: getattr(value, "version", value),
+)
+def test_the_recordings_show_the_known_changes_between_releases(earlier, later, state, action):
+    def outcomes(_number):
+        return {name: Outcome(results[0]) for name, results in RECORDED[later][state].items()}
+
+    assert action in differences(RECORDED[earlier][state], outcomes)
+
+
+@pytest.mark.parametrize("release", RECORDED, ids=lambda release: release.version)
+def test_the_releases_do_not_contradict_each_other(release):
+    """Otherwise no checkout could pass. Either timing has decided a result, or a change is missing."""
+    conflicts = []
+    for state, recorded in RECORDED[release].items():
+        latest = allowed_results(LATEST, state, RECORDED[LATEST][state])
+        allowed = allowed_results(release, state, recorded)
+        conflicts += [(state, name, each) for name, each in allowed.items() if each.isdisjoint(latest[name])]
+    assert conflicts == []
+
+
+@pytest.mark.parametrize(
+    ("recorded", "runs", "differs"),
     [
         ("a", "a", False),
-        ("aaa", "bbb", True),
-        ("aaa", "bab", True),
-        ("aaa", "baa", False),
-        ("aab", "bbb", False),
-        ("aba", "ccc", True),
+        ("a", "bbb", True),
+        ("a", "bab", True),
+        ("a", "baa", False),
+        ("ab", "b", False),
+        ("ab", "ccc", True),
     ],
 )
-def test_a_result_differs_if_most_runs_give_it_and_the_release_never_does(before, after, differs):
-    def runs(results):
-        return lambda number: {"action": Outcome(results[number], "")}
-
-    assert bool(differences(runs(before), runs(after))) is differs
+def test_a_result_differs_if_most_runs_give_it_and_the_release_never_did(recorded, runs, differs):
+    found = differences({"action": set(recorded)}, lambda number: {"action": Outcome(runs[number])})
+    assert bool(found) is differs
 
 
-def test_the_last_release_is_compared():
-    assert LATEST in COMPARED
+def test_every_action_is_recorded_for_the_last_release():
+    recorded = {state: set(results) for state, results in RECORDED[LATEST].items()}
+    assert recorded == {state: actions_in(state) for state in STATES}
+
+
+@pytest.mark.parametrize("release", RECORDED, ids=lambda release: release.version)
+def test_every_recorded_action_still_runs(release):
+    for state, results in RECORDED[release].items():
+        assert set(results) <= actions_in(state), state
 
 
 @pytest.mark.parametrize("change", INTENDED, ids=lambda change: change.reason[:40])
-def test_each_pattern_of_an_intended_difference_matches_a_compared_action(change):
-    assert change.release in COMPARED
-    actions = [
-        (state, name) for state in STATES for phase in phases(state) for chain in phase for name in chain
+def test_each_pattern_of_an_intended_difference_matches_a_recorded_result(change):
+    results = [
+        (state, action, result)
+        for release in change.releases
+        for state, recorded in RECORDED[release].items()
+        for action, results in recorded.items()
+        for result in results
     ]
     parts = [change._replace(states=(pattern,)) for pattern in change.states]
     parts += [change._replace(actions=(pattern,)) for pattern in change.actions]
-    assert [part for part in parts if not any(part.covers(*action) for action in actions)] == []
+    assert [part for part in parts if not any(part.successor(*each) for each in results)] == []
