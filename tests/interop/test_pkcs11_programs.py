@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import signal
 import socket
@@ -126,7 +127,7 @@ def test_opensc_writes_and_deletes_each_half_of_a_key_pair_separately(workspace:
     workspace.run("openssl", "pkey", "-in", "privkey", "-pubout", "-outform", "DER", "-out", "pubkey")
     for half in ("privkey", "pubkey"):
         workspace.tool("--write-object", half, "--type", half, "--id", "09", "--label", "halves")
-    assert workspace.tool("--list-objects", "--type", "pubkey").count("halves") == 1
+    assert len(re.findall(r"label: +halves", workspace.tool("--list-objects", "--type", "pubkey"))) == 1
     for half in ("pubkey", "privkey"):
         workspace.tool("--delete-object", "--type", half, "--id", "09")
     assert "halves" not in workspace.tool("--list-objects")
@@ -156,9 +157,8 @@ def test_a_key_generated_by_keytool_persists_across_runs(workspace: Workspace) -
     workspace.keytool("-genkeypair", *named, "-keyalg", "EC", "-groupname", "secp256r1")
     assert "java, PrivateKeyEntry" in workspace.keytool("-list")
     workspace.keytool("-certreq", "-alias", "java", "-file", "request.pem")
-    assert "CN = java" in workspace.run(
-        "openssl", "req", "-in", "request.pem", "-verify", "-noout", "-subject"
-    )
+    subject = workspace.run("openssl", "req", "-in", "request.pem", "-verify", "-noout", "-subject")
+    assert re.search("CN ?= ?java", subject)
     workspace.keytool("-delete", "-alias", "java")
     assert "java, " not in workspace.keytool("-list")
 
