@@ -120,6 +120,12 @@ def card_readers() -> Iterator[Readers]:
             if [ -d /dev/bus ]; then mount -t tmpfs none /dev/bus; fi  # hides physical readers
         """
         daemon = ["/usr/sbin/pcscd", "--foreground", "--critical", "--config", "/run/pcscd/readers"]
+        # Debian 13's pcscd asks polkit about each client, but this namespace has no D-Bus.
+        if (
+            b"--disable-polkit"
+            in subprocess.run([daemon[0], "--help"], capture_output=True, check=False).stdout
+        ):
+            daemon.append("--disable-polkit")
         with (
             unprivileged_machine(setup) as enter,
             subprocess.Popen([*enter, "setpriv", "--pdeathsig=KILL", *daemon]) as process,
