@@ -32,7 +32,7 @@ _REPEATS = (codes.MAX_REPEAT, codes.MIN_REPEAT, codes.POSSESSIVE_REPEAT)
 _ATOMS = (codes.LITERAL, codes.NOT_LITERAL, codes.IN, codes.ANY)
 _CHARACTERS = " a0A-_./:=\\\"',\n\x00!"
 _ENDINGS = ("\x00", '"', "\n!")
-_LENGTHS = (20, 200, 1200, 8000)
+_LENGTHS = (20, 200, 1200, 8000, 50_000)
 """Increasing, so that exponential and cubic time are noticed before they take long."""
 _FIXED_SECONDS, _SECONDS_PER_CHARACTER = 0.002, 2e-6
 """At the last length, far more than a linear expression needs, and a fraction of a quadratic one's time."""
