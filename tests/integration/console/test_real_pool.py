@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 from collections.abc import Iterator
 
 import pytest
@@ -35,13 +36,23 @@ def test_a_killed_partition_heals(console, pool):
     shows(console, "3 of 3", "etcd 0 Running", "Fabric controller Running", "per second")
     killed = pool.process_id(1, "partition")
     assert console.post("/actions/kill?partition=1").status_code == 400
-    assert commands_in(console.act("kill?partition=1", confirm="yes"))[0] == "mhsm kill 1"
+
+    def lane():
+        return console.get("/").text.partition('id="lane-1"')[2].partition("</svg>")[0]
+
+    # A running agent could restart the partition between two of the console's samples.
+    agent = pool.process_id(1, "node_agent")
+    pool.signal_process(agent, signal.SIGSTOP)
+    try:
+        assert commands_in(console.act("kill?partition=1", confirm="yes"))[0] == "mhsm kill 1"
+        until(lambda: 'class="bad"' in lane(), 60, "a sample of the outage")
+    finally:
+        pool.signal_process(agent, signal.SIGCONT)
     until(lambda: pool.process_id(1, "partition") not in {killed, None}, 60, "a new process")
     pool.await_states(["SERVING"] * 3)
     shows(console, "3 of 3")
-    lane = console.get("/").text.partition('id="lane-1"')[2].partition("</svg>")[0]
-    assert 'class="bad"' in lane
-    assert "Killed partition 1" in lane
+    assert 'class="bad"' in lane()
+    assert "Killed partition 1" in lane()
 
 
 def test_azure_urls_and_the_names_of_signed_in_principals_are_shown(console, pool):
