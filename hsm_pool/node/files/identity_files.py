@@ -29,12 +29,12 @@ def private_key_error(content: bytes) -> str:
     return "" if _private_key(content) else _NO_KEY
 
 
-def errors(directory: Path, node: Path) -> dict[Path, str]:
-    """Check all files of a node, and for node 0 those of the controller, whose CA it trusts."""
+def of_node(directory: Path, node: Path) -> list[Path]:
+    """List the files of a node, and for node 0 those of the controller, whose CA it trusts."""
     folders = [node / name for name in ("pki", "platform", "owner")]
     if node.name == "0":
         folders.append(directory / "fabric")
-    return errors_among(directory, [path for folder in folders for path in _list(folder)])
+    return [path for folder in folders for path in _list(folder)]
 
 
 def errors_among(directory: Path, paths: Sequence[Path]) -> dict[Path, str]:

@@ -125,10 +125,13 @@ def _identities(directory: Path) -> Iterator[Damage]:
     for node in table.existing(directory, ["nodes/N/pki"]):
         from hsm_pool.node.files import identity_files
 
-        for path, error in identity_files.errors(directory, (directory / node).parent).items():
+        kinds = {}
+        for path in identity_files.of_node(directory, (directory / node).parent):
+            if kind := table.kind_of(str(path.relative_to(directory))):  # the pool reads no other file
+                kinds[path] = kind
+        for path, error in identity_files.errors_among(directory, list(kinds)).items():
             name = str(path.relative_to(directory))
-            kind = table.kind_of(name)
-            assert kind
+            kind = kinds[path]
             # A start overwrites the generated files. It reissues the others only if they are incomplete.
             recovery = Recovery.GENERATED if kind.recovery is Recovery.GENERATED else Recovery.REQUIRED
             yield Damage(directory, name, "damaged", kind, recovery, error, is_edited=False)

@@ -63,10 +63,10 @@ def test_each_key_set_is_accepted_or_its_error_is_named(pool, tmp_path):
         assert [str(file) in each and error in each for each in found] == [True] * bool(error), name
 
 
-def flip_bit_of_der(pem, rng):
+def flip_bit_of_der(pem, rng, *, in_signature=False):
     first, *body, last = pem.splitlines()
     der = bytearray(base64.b64decode(b"".join(body)))
-    der[rng.randrange(len(der))] ^= 1 << rng.randrange(8)
+    der[-1 if in_signature else rng.randrange(len(der))] ^= 1 << rng.randrange(8)
     return b"%s\n%s%s\n" % (first, base64.encodebytes(der), last)
 
 
@@ -82,6 +82,16 @@ def test_a_changed_bit_in_any_key_or_certificate_of_a_node_names_that_file(pool,
         file.write_bytes(flip_bit_of_der(intact, rng))
         assert [each.path for each in unusable.node_files(pool)] == [file]
         file.write_bytes(intact)
+
+
+def test_a_stray_file_is_not_reported_and_hides_no_damage(pool, seed):
+    for folder in ("fabric", "nodes/0/pki", "nodes/0/platform", "nodes/0/owner"):
+        (pool / folder / "notes.pem").write_text("garbage")
+    (pool / "fabric/old.crt").write_text("garbage")
+    assert unusable.node_files(pool) == []
+    file = pool / "nodes/0/pki/peer.crt"
+    file.write_bytes(flip_bit_of_der(file.read_bytes(), random.Random(seed), in_signature=True))
+    assert [each.path for each in unusable.node_files(pool)] == [file]
 
 
 @pytest.mark.parametrize(("field", "is_named"), [("version", False), ("versiom", True)])
