@@ -94,7 +94,9 @@ class Redundancy:
             yield f"failure tolerance: {self.summary}"
             states = (f"{each.index} {each.health.lower().replace('_', ' ')}" for each in self.store_members)
             yield f"etcd members: {', '.join(states)}"
-        if self.auto_heal == "NEEDS_OPERATOR" and self.repair_obstacles:
+        unblocked = [each for node, each in self.node_conditions.items() if node not in self.repair_obstacles]
+        is_suspect = NodeCondition.NEEDS_OPERATOR in unblocked
+        if self.auto_heal == "NEEDS_OPERATOR" and self.repair_obstacles and not is_suspect:
             yield f"automatic healing: {_NO_REPAIR} a node's agent could not finish it"
         elif self.auto_heal:
             yield f"automatic healing: {HEALING_STATES[self.auto_heal]}"
