@@ -44,6 +44,7 @@ class ObstacleKind(StrEnum):
     NOT_WRITABLE = "NOT_WRITABLE"
     FILE_MISSING = "FILE_MISSING"
     AGENT_OUTDATED = "AGENT_OUTDATED"
+    CHECK_FAILED = "CHECK_FAILED"
 
 
 class Obstacle(NamedTuple):

@@ -82,6 +82,7 @@ class ObstacleCheck:
         self._file_versions = self._read_file_versions()
         self._files_due_at = 0.0
         self._invalid_file = ""
+        self._identity_check_failed = False
 
     def check_identity(self, users: Collection[processes.RunAs | None], *, is_needed: bool) -> None:
         """Parse the needed files if one has changed, or if a repair ``is_needed``. This is slow.
@@ -89,13 +90,15 @@ class ObstacleCheck:
         ``users`` are those of the partition and of the member. The agent's own user cannot read their files.
         """
         versions = self._read_file_versions()
-        is_due = (is_needed or bool(self._invalid_file)) and time.monotonic() >= self._files_due_at
+        is_in_doubt = bool(self._invalid_file) or self._identity_check_failed
+        is_due = (is_needed or is_in_doubt) and time.monotonic() >= self._files_due_at
         if versions == self._file_versions and not is_due:
             return
         self._file_versions = versions
         command = identity_check.command(self._node, [*self._needed_files, *astuple(self._settings.identity)])
-        results = (processes.output_of(command, user, _QUERY_SECONDS) for user in users)
+        results = [processes.output_of(command, user, _QUERY_SECONDS) for user in users]
         self._invalid_file = next(filter(None, results), "")
+        self._identity_check_failed = None in results
         self._files_due_at = time.monotonic() + _QUERY_INTERVAL_SECONDS
 
     def _read_file_versions(self) -> dict[str, int]:
@@ -160,12 +163,15 @@ class ObstacleCheck:
         if disk.f_files and disk.f_favail < _INODES:  # a file system without a limit reports none
             message = f"the disk of {self._name} has fewer than {_INODES} free inodes"
             yield Obstacle(ObstacleKind.NO_SPACE, message)
+        if self._identity_check_failed:  # last, because another obstacle may be its cause
+            message = f"the node agent's check of the keys and certificates in {self._name} did not finish"
+            yield Obstacle(ObstacleKind.CHECK_FAILED, message)
 
     def _is_sandbox_outdated(self) -> bool:
         """Landlock denies access to a replaced file, but most of the files do not matter to a replacement."""
         if self._held is None:
             return False
-        if self._query_failed:
+        if self._query_failed or self._identity_check_failed:
             return bool(self._held.replaced())
         return self._held.is_replaced(self._node)
 

@@ -17,12 +17,16 @@ _REMEDIES: Final[dict[str, tuple[str, Manual]]] = {
         Manual.FILES,
     ),
     ObstacleKind.NOT_WRITABLE: (
-        "make that directory writable; its file system may have become read-only",
+        "make that directory writable (chmod, or chattr -i -a); its file system may have become read-only",
         Manual.FILES,
     ),
     ObstacleKind.FILE_MISSING: (
         "restore the file from a copy (cp -a), or correct its path in node.json or partition.json",
         Manual.FILES,
+    ),
+    ObstacleKind.CHECK_FAILED: (
+        "the agent repeats the check; if it keeps failing, read the node's logs/node-agent-*.log",
+        Manual.REVIEW,
     ),
 }
 

@@ -140,6 +140,19 @@ def test_an_invalid_identity_is_an_obstacle_until_it_is_restored(tmp_path, free,
     assert check.find() is None
 
 
+@pytest.mark.parametrize("outputs", [[None], ["", None], [None, ""]])
+def test_a_check_that_fails_is_an_obstacle_until_it_succeeds(directory, free, monkeypatch, outputs):
+    monkeypatch.setattr(repair_obstacles, "_QUERY_INTERVAL_SECONDS", 0)
+    monkeypatch.setattr(repair_obstacles.processes, "output_of", lambda _, user, __: outputs[user])
+    users = range(len(outputs))
+    check = ObstacleCheck(node(directory, 1))
+    check.check_identity(users, is_needed=True)
+    assert check.find().kind == ObstacleKind.CHECK_FAILED
+    outputs = [""] * len(outputs)
+    check.check_identity(users, is_needed=False)
+    assert check.find() is None
+
+
 @pytest.fixture
 def start_watch(directory, free, monkeypatch):
     monkeypatch.setattr(condition_watch.inner_channels, "credentials", lambda _: None)

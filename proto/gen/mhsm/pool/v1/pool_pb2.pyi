@@ -231,7 +231,7 @@ class HealthReport(_message.Message):
         node: _builtins.int
         """The index of the node."""
         kind: _builtins.str
-        """"NO_SPACE", "MOUNT_POINT", "NOT_WRITABLE", "FILE_MISSING" or "AGENT_OUTDATED"."""
+        """"NO_SPACE", "MOUNT_POINT", "NOT_WRITABLE", "FILE_MISSING", "AGENT_OUTDATED" or "CHECK_FAILED"."""
         message: _builtins.str
         """The obstacle in words."""
         def __init__(
