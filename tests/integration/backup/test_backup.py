@@ -423,7 +423,12 @@ def interrupt_a_restore(location: Path, at: tuple[str, str]) -> None:
         except OSError:
             return None
 
-    writer = until(reads, 120, "the command reads")
+    # The command first reads this part for its review. A new pipe tells that read from the next one.
+    writer = until(reads, 120, "the command reviews the backup")
+    part.unlink()
+    os.mkfifo(part)
+    os.close(writer)
+    writer = until(reads, 120, "the command stages the part")
     command.send_signal(signal.SIGINT)
     _, stderr = command.communicate(timeout=120)
     os.close(writer)
