@@ -19,7 +19,8 @@ from hsm_pool.common import held_faults
 from hsm_pool.errors import MHSMError, NotFresh
 from hsm_pool.node.process_control.process_facts import process_files
 from hsm_pool.testing.managed_hsm import Chaos, ManagedHSM
-from hsm_pool.tools.chaos.faults.holds import HoldFailed
+from hsm_pool.tools.chaos.faults.holds import HoldFailed, locked
+from hsm_pool.tools.chaos.log_files import Tail
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
 from mhsm.crypto.v1 import crypto_pb2, crypto_pb2_grpc
 from tests.chaos.hold_commands import run
@@ -260,10 +261,14 @@ def test_a_fault_that_cannot_be_held_at_that_partition_is_an_error(testing_pool,
 
 @pytest.mark.full
 def test_a_caller_that_gave_up_first_did_not_meet_the_fault(testing_pool, chaos, notes):
-    """A drain takes longer than the caller waits."""
+    pool = PoolUnderTest(testing_pool.directory)
+    log = Tail(pool.connection.partitions[1])
     with chaos.hold("drain-partition", "next-request"):
-        with pytest.raises(MHSMError):
-            sign_once(testing_pool, 1, timeout_seconds=0.3)
+        with locked(pool):  # the fault cannot be applied until the request has ended
+            log.containing("")
+            with pytest.raises(MHSMError):
+                sign_once(testing_pool, 1, timeout_seconds=TIMEOUT_SECONDS)
+            until(lambda: log.containing('"operationName":"KeySign"'), 60, "the request's record")
         until(lambda: not held_faults.awaiting_request(testing_pool.directory), 60, "the drain")
     (note,) = notes
     assert note.startswith("chaos: not checked")
