@@ -58,10 +58,13 @@ def history(site):
 
 
 def repairs(site):
+    """Omit a repair that began again before its first command, as one does if etcd elects a new leader."""
+    entries = history(site)
+    kinds = [entry["kind"] for entry in entries]
     return [
         (entry["partition"], entry["automatic_repair"])
-        for entry in history(site)
-        if "automatic_repair" in entry
+        for number, entry in enumerate(entries)
+        if "automatic_repair" in entry and kinds[number + 1 : number + 3] != ["abandon", "goal"]
     ]
 
 
