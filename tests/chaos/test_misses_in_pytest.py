@@ -43,8 +43,9 @@ def test_not_entered(managed_hsm_chaos):
 @pytest.fixture
 def machine(tmp_path):
     guide = documented_program("guides/testing/chaos.md", "## Test a client's failover")
-    guide += documented_program("guides/testing/chaos.md", "### With a gRPC client")
     (tmp_path / "test_user.py").write_text(guide + OTHER_TESTS)
+    with_grpc = documented_program("guides/testing/chaos.md", "### With a gRPC client")
+    (tmp_path / "test_grpc.py").write_text(with_grpc)  # pytest-mhsm has no gRPC client
     with unprivileged_machine() as enter:
         yield Machine([*enter, f"--wd={tmp_path}"], tmp_path)
 
@@ -59,17 +60,17 @@ def light_pytest(machine, tmp_path):
 
 
 def check_summary(output):
-    notes = [line for line in output.splitlines() if line.startswith("mhsm: ")]
-    assert len(notes) == 4, output
+    notes = [line for line in output.splitlines() if line.startswith("mhsm: test_user.py")]
+    assert len(notes) == 3, output
     assert "paused_partition: chaos: KeySign signer met pause-partition at partition" in notes[0]
-    assert "killed_partition: chaos: KeySign signer met kill-partition at partition" in notes[1]
-    assert "test_elsewhere: chaos: possibly missed: the clients were using partition" in notes[2]
-    assert "test_not_entered: chaos: missed" in notes[3]
+    assert "test_elsewhere: chaos: possibly missed: the clients were using partition" in notes[1]
+    assert "test_not_entered: chaos: missed" in notes[2]
 
 
 def test_the_summary_lists_the_misses(machine):
-    output = machine.run(*PYTEST, "test_user.py").stdout
+    output = machine.run(*PYTEST, "test_user.py", "test_grpc.py").stdout
     assert "5 passed" in output
+    assert "killed_partition: chaos: KeySign signer met kill-partition at partition" in output
     check_summary(output)
 
 
@@ -78,5 +79,5 @@ def test_the_option_fails_them_through_pytest_mhsm(machine, light_pytest):
     output = machine.run(*light_pytest, "--mhsm-fail-on-miss", "test_user.py", code=1).stdout
     assert "FAILED test_user.py::test_elsewhere" in output
     assert "ERROR test_user.py::test_not_entered" in output
-    assert "1 failed, 4 passed" in output
+    assert "1 failed, 3 passed" in output, output
     check_summary(output)
