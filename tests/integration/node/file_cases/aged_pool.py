@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import re
 import shutil
@@ -17,6 +18,8 @@ from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError
 from hsm_pool.node.etcd.store_member import SNAPSHOT_COUNT
 from hsm_pool.node.process_control.process_facts import supervisor_process_id
+from hsm_pool.partition.audit.checkpoint import Note
+from hsm_pool.partition.audit.witness import read_peers
 from hsm_pool.status.inspection import inspect_as_observer
 from hsm_pool.tools.harness.local_pool import tls_credentials
 from mhsm.etcd.v3 import rpc_pb2, rpc_pb2_grpc
@@ -67,14 +70,28 @@ class AgedPool(OneMachine):
         self.create_key("first")
         if with_history:
             self._patch_and_replace()
-        self.use("mhsm down")
+        self._stop_when_cosigned()
         copy(self.root, self.older)
         self.use("mhsm up")
         if with_history:
             self._patch_and_replace()
         self._pass_snapshot()
         self.create_key("second")
-        self.use("mhsm audit verify", "mhsm down")
+        self.use("mhsm audit verify")
+        self._stop_when_cosigned()
+
+    def _stop_when_cosigned(self):
+        """Peers cosign once a second, and a log that none of them has seen cannot be declared lost."""
+        sizes = [row.audit_records for row in self.report().observed.rows]
+        pairs = list(itertools.permutations(ALL, 2))
+        until(lambda: all(self._cosigned_size(by, of) >= sizes[of] for by, of in pairs), 60, "cosignatures")
+        self.use("mhsm down")
+
+    def _cosigned_size(self, witness, partition):
+        file = self.node_directory(witness) / "audit/peers.json"
+        entries = read_peers(file) if file.exists() else []
+        checkpoints = [Note.parse(entry["checkpoint"]).checkpoint for entry in entries]
+        return max((each.size for each in checkpoints if each.partition == partition), default=0)
 
     def _write_named_files(self):
         key = ECKey.generate_key("P-256", {"kid": "one"})
