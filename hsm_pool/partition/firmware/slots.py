@@ -18,7 +18,7 @@ import os
 import shutil
 from collections.abc import Collection
 from contextlib import suppress
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, fields, replace
 from pathlib import Path
 
 from hsm_pool.common import logs
@@ -68,6 +68,12 @@ class Active:
 
     It is stored because peers may still run that code, and the firmware repository may not list it.
     """
+
+    def __post_init__(self) -> None:
+        for field in fields(self):
+            if type(getattr(self, field.name)) is not type(field.default):
+                raise TypeError(f"{field.name} has the wrong type")
+        bytes.fromhex(self.previous_measurement)  # raises ValueError
 
 
 class Slots:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import fields
 from pathlib import Path
 
 import pytest
@@ -11,7 +12,7 @@ from hsm_pool.partition.firmware.failures import Failure
 from hsm_pool.partition.firmware.image import SECURITY_VERSION, Manifest, build
 from hsm_pool.partition.firmware.measurement import PACKAGES, measure
 from hsm_pool.partition.firmware.running import running
-from hsm_pool.partition.firmware.slots import INSTALLED, STARTS_MAX, Slots
+from hsm_pool.partition.firmware.slots import INSTALLED, STARTS_MAX, Active, Slots
 
 PACKAGE = running().measurement
 
@@ -193,9 +194,13 @@ def test_staging_is_repeatable_and_checks_what_was_unpacked(slots: Slots, source
     assert (path / "hsm_pool" / "__init__.py").read_text() == ""
 
 
-def test_unreadable_state_file_is_an_error(slots: Slots, tmp_path: Path) -> None:
-    (tmp_path / "firmware" / "active.json").write_bytes(b"{")
-    with pytest.raises(FirmwareRefused):
+@pytest.mark.parametrize(
+    "content",
+    ["{", '{"previous_measurement": "6cdq"}', *(f'{{"{field.name}": 1.5}}' for field in fields(Active))],
+)
+def test_unreadable_state_file_is_an_error(slots: Slots, tmp_path: Path, content: str) -> None:
+    (tmp_path / "firmware" / "active.json").write_text(content)
+    with pytest.raises(FirmwareRefused, match="malformed"):
         slots.starting()
 
 
