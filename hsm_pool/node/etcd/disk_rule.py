@@ -43,7 +43,10 @@ class State(Enum):
     TRUSTED = auto()
     """The member may start with its data."""
     DAMAGED = auto()
-    """The log is missing, or lacks records that it once had. Putting the files back ends this state."""
+    """The log is missing, lacks records that it once had, or is not this member's (see ``member_origin``).
+
+    Putting the files back ends this state.
+    """
     REJECTED = auto()
     """Another node has proved that the disk lacks data. Only a replacement or accept_loss ends this state."""
 
@@ -130,7 +133,7 @@ class LogChecked(NamedTuple):
     """Precedes each start of the member."""
 
     is_intact: bool
-    """Whether the log exists, and includes ``Disk.log_mark``."""
+    """Whether the log exists, includes ``Disk.log_mark``, and is this member's."""
 
 
 class LogGrew(NamedTuple):

@@ -30,10 +30,12 @@ _NO_V2_REQUESTS_SINCE: Final[Minor] = (3, 7)
 """From this version on, etcd crashes on a v2 request that follows its snapshot. 3.4 and 3.5 write them."""
 _UNSET: Final[Minor] = (0, 0)
 _SNAPSHOT_VERSION: Final = re.compile(rb'"Path":"/0/version"[^{}]{0,200}"Value":"([0-9.]{5,20})"')
-_CLUSTER_REQUEST: Final = re.compile(rb"/0/version|/0/members/|peerURLs|[\xa2\xaa]\x51")
-"""Matches the v2 paths, a new member and the two v3 requests' tags, so few entries are parsed."""
+_CLUSTER_REQUEST: Final = re.compile(rb"/0/version|/0/members/|peerURLs|\x08\x01\x10|[\xa2\xaa]\x51")
+"""Matches the v2 paths, a membership change and the two v3 requests' tags, so few entries are parsed."""
 _CLUSTER_REQUEST_BYTES_MAX: Final = 1024
-_CONFIGURATION_ENTRY: Final = 1
+CONFIGURATION_ENTRY: Final = 1
+REMOVAL: Final = 1
+"""The type of a ConfChange that removes a member."""
 _PROBE_INTERVAL_BYTES: Final = 512 * 1024
 _PROBE_BYTES: Final = 4096
 _SNAPSHOT_BYTES_MAX: Final = 16 * 1024 * 1024
@@ -75,9 +77,11 @@ def _read(member: Path, binary: Minor) -> StoredVersion | None:
     last_v3_index = 0
     has_v2_requests = False
     added: dict[int, int] = {}
-    for entry in _cluster_entries(member.parent, snapshot_index):
-        if entry.type == _CONFIGURATION_ENTRY:
-            added[ConfChange.FromString(entry.data).node_id] = entry.index
+    for entry in cluster_entries(member.parent, snapshot_index):
+        if entry.type == CONFIGURATION_ENTRY:
+            change = ConfChange.FromString(entry.data)
+            if change.type != REMOVAL:
+                added[change.node_id] = entry.index
             continue
         v2_request = V2Request.FromString(entry.data)
         if v2_request.method == b"PUT":
@@ -111,12 +115,12 @@ def _newest_snapshot(member: Path) -> tuple[int, Minor]:
     snapshot = max(member.glob("snap/*.snap"), default=None)
     if snapshot is None:
         return 0, _UNSET
-    with _open(snapshot) as file:
+    with open_file(snapshot) as file:
         match = _SNAPSHOT_VERSION.search(file.read(_SNAPSHOT_BYTES_MAX))
     return wal_frames.index_in_name(snapshot), _minor(match[1]) if match else _UNSET
 
 
-def _cluster_entries(store: Path, after: int) -> Iterator[RaftEntry]:
+def cluster_entries(store: Path, after: int) -> Iterator[RaftEntry]:
     """Yield the entries that may change the cluster's version or members."""
     if not (store / "member" / "wal").exists():
         return
@@ -129,7 +133,7 @@ def _cluster_entries(store: Path, after: int) -> Iterator[RaftEntry]:
 
 
 def _matching_records(segment: Path, after: int) -> Iterator[bytes]:
-    with _open(segment) as file:
+    with open_file(segment) as file:
         for frame in wal_frames.frames(file, _tail_offset(file, after)):
             if frame.record_bytes <= _CLUSTER_REQUEST_BYTES_MAX:
                 record = file.read(frame.record_bytes)
@@ -173,7 +177,7 @@ def _adds_member_again(member: Path, added: dict[int, int]) -> bool:
     """
     if not added:
         return False
-    with _open(member / "snap" / "db") as file:
+    with open_file(member / "snap" / "db") as file:
         database = bolt.Database(file)
         applied = applied_index(database)
         return any(added.get(int(key, 16), 0) > applied for key, _ in database.items(b"members"))
@@ -191,11 +195,11 @@ def stored_keys(database: bolt.Database) -> Iterator[tuple[bytes, KeyValue]]:
 
 
 def _stored_applied_index(member: Path) -> int:
-    with _open(member / "snap" / "db") as file:
+    with open_file(member / "snap" / "db") as file:
         return applied_index(bolt.Database(file))
 
 
-def _open(file: Path) -> BinaryIO:
+def open_file(file: Path) -> BinaryIO:
     # Another user may own the directory, so do not follow a link or wait for a pipe.
     return os.fdopen(open_regular_file(file, os.O_RDONLY), "rb")
 

@@ -155,6 +155,10 @@ class MemberLog:
         """Return the size of the database beside the log. Raise OSError."""
         return self._run((self._directory / "member" / "snap" / "db").stat).st_size
 
+    def read(self, reader: Callable[[Path], _T]) -> _T:
+        """Call a function with the member's directory, as the member's user."""
+        return self._run(lambda: reader(self._directory))
+
     def remove_old_repair_copies(self) -> None:
         """Delete all but the newest of the copies that etcd leaves when it repairs a torn segment."""
         self._run(lambda: _remove_old_repair_copies(self._directory))

@@ -22,7 +22,7 @@ from mhsm.etcd.v3.wal_pb2 import HardState, RaftEntry, WalRecord
 
 ENTRY_RECORD: Final = 2
 NORMAL_ENTRY: Final = 0
-_METADATA_RECORD: Final = 1
+METADATA_RECORD: Final = 1
 _STATE_RECORD: Final = 3
 _CHECKSUM_RECORD: Final = 4
 _SNAPSHOT_RECORD: Final = 5
@@ -193,7 +193,7 @@ def _decode(record: WalRecord) -> RaftEntry | HardState | None:
         state = HardState.FromString(record.data)
         if state.term in _TERMS and len(record.data) <= _STATE_BYTES_MAX:
             return state
-    elif record.type in (_METADATA_RECORD, _CHECKSUM_RECORD, _SNAPSHOT_RECORD):
+    elif record.type in (METADATA_RECORD, _CHECKSUM_RECORD, _SNAPSHOT_RECORD):
         return None
     raise ValueError("the record does not match its type")
 

@@ -47,6 +47,27 @@ class WalRecord(_message.Message):
 Global___WalRecord: _TypeAlias = WalRecord  # noqa: Y015
 
 @_typing.final
+class WalMetadata(_message.Message):
+    """etcdserverpb.Metadata, the data of the first record but one in each segment."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    node_id: _builtins.int
+    def __init__(
+        self,
+        *,
+        node_id: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["node_id", b"node_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___WalMetadata: _TypeAlias = WalMetadata  # noqa: Y015
+
+@_typing.final
 class RaftEntry(_message.Message):
     """raftpb.Entry."""
 
@@ -106,16 +127,23 @@ class ConfChange(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    TYPE_FIELD_NUMBER: _builtins.int
     NODE_ID_FIELD_NUMBER: _builtins.int
+    CONTEXT_FIELD_NUMBER: _builtins.int
+    type: _builtins.int
     node_id: _builtins.int
+    context: _builtins.bytes
+    """For an addition, the member as JSON."""
     def __init__(
         self,
         *,
+        type: _builtins.int = ...,
         node_id: _builtins.int = ...,
+        context: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["node_id", b"node_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["context", b"context", "node_id", b"node_id", "type", b"type"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -175,12 +203,16 @@ class ClusterMemberAttrSetRequest(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    MEMBER_ID_FIELD_NUMBER: _builtins.int
+    member_id: _builtins.int
     def __init__(
         self,
+        *,
+        member_id: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["member_id", b"member_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
