@@ -50,6 +50,7 @@ _COMMANDS_SHOWN: Final = 8
 _JOURNAL_LINES_READ: Final = 200
 _EVENTS_MAX: Final = 50
 _STORE_STATES: Final = {
+    MemberHealth.FOREIGN: "in another cluster",
     MemberHealth.HEALTHY: "running",
     MemberHealth.NO_QUORUM: "without a quorum",
     MemberHealth.UNREACHABLE: "unreachable",

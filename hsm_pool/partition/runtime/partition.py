@@ -97,7 +97,8 @@ class Partition:
         self.audit = AuditTrail(
             settings, self.state_directory.incarnation, self.attester, anchors.owner_root, cosign_peer
         )
-        self.store = store or EtcdClient(settings.store)
+        cluster_file = Path(settings.data_directory, "store-cluster.json")
+        self.store = store or EtcdClient(settings.store, settings.index, cluster_file)
         self.health = HealthChecks(settings, self.store, self.node_conditions)
         self.key_provider = KeyProvider(self.attester, self.verifier, settings.pool_id)
         self.receipt_feed = ReceiptFeed()

@@ -3,6 +3,10 @@
 The pool relies on only two properties of etcd: a committed transaction stays committed, and a single watch
 delivers every revision in order. Its correctness never depends on etcd's leases, progress notifications or
 the freshness of reads (see docs/development/store.md).
+
+Both properties hold only within one cluster. So the client checks an endpoint before it sends a request, and
+accepts a response only from the member, and in the Raft term, that it has checked. A member cannot leave its
+cluster for one of its own without beginning a new term.
 """
 
 from __future__ import annotations
@@ -11,7 +15,8 @@ import threading
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from pathlib import Path
 
 import grpc
 
@@ -20,6 +25,7 @@ from hsm_pool.common.health.member_health import MemberHealth
 from hsm_pool.common.network import inner_channels, keepalive
 from hsm_pool.common.process.threads import NO_THREAD, WorkerPool, try_start
 from hsm_pool.common.settings import StoreSettings
+from hsm_pool.partition.store.cluster_check import ClusterCheck
 from mhsm.etcd.v3 import rpc_pb2, rpc_pb2_grpc
 
 CALL_SECONDS = 1.0
@@ -39,6 +45,9 @@ _STOP_POLL_SECONDS = 0.2
 
 _AVOID_SECONDS = 2.0
 """How long an endpoint that failed is tried last; doubled with each failure in a row, up to 32 s."""
+
+_CHECK_SECONDS = 5.0
+"""How long the check of an endpoint's cluster counts, unless the endpoint fails or the term changes."""
 
 _PAGE_RECORDS = 500
 """Page size for bulk reads."""
@@ -73,6 +82,10 @@ class EtcdError(Exception):
 
 class Rejected(EtcdError):
     """etcd rejected the transaction for having too many operations or bytes. Nothing was changed."""
+
+
+class ForeignCluster(EtcdError):
+    """The endpoint does not lead to the pool's cluster."""
 
 
 class Compacted(Exception):
@@ -124,6 +137,7 @@ class MemberStatus:
 
 @dataclass(slots=True)
 class _Endpoint:
+    number: int
     address: str
     channel: grpc.Channel
     kv: rpc_pb2_grpc.KVStub
@@ -132,15 +146,22 @@ class _Endpoint:
     cluster: rpc_pb2_grpc.ClusterStub
     avoid_until: float = float("-inf")
     failures: int = 0
+    checked_until: float = float("-inf")
+    checked_terms: dict[tuple[int, int], int] = field(default_factory=dict)
+    """The Raft term of the last check, by cluster ID and member ID. A load balancer has several members."""
 
 
 class EtcdClient:
-    """An etcd client for the keys under one pool's prefix. Thread-safe; call :meth:`close` when done."""
+    """An etcd client for the keys under one pool's prefix. Thread-safe; call :meth:`close` when done.
 
-    def __init__(self, settings: StoreSettings) -> None:
+    ``index`` is the partition's. ``cluster_file`` stores which cluster is the pool's.
+    """
+
+    def __init__(self, settings: StoreSettings, index: int = 0, cluster_file: Path | None = None) -> None:
         credentials = inner_channels.credentials(settings.identity)
         self._prefix = settings.prefix
-        self._endpoints = [self._open(address, credentials) for address in settings.endpoints]
+        self._endpoints = [self._open(*each, credentials) for each in enumerate(settings.endpoints)]
+        self._cluster = ClusterCheck(settings, index, cluster_file, self._list_members_of_all)
         self._lock = threading.Lock()
         # Not gRPC's futures: if their thread fails to start once, no later one on the channel completes.
         self._workers = WorkerPool(2 * len(self._endpoints) + 1, "store-call", reserved=0)
@@ -148,9 +169,10 @@ class EtcdClient:
         """The endpoint of the latest watch."""
 
     @staticmethod
-    def _open(address: str, credentials: grpc.ChannelCredentials) -> _Endpoint:
+    def _open(number: int, address: str, credentials: grpc.ChannelCredentials) -> _Endpoint:
         channel = inner_channels.open_channel(address, credentials, CHANNEL_OPTIONS)
         return _Endpoint(
+            number,
             address,
             channel,
             rpc_pb2_grpc.KVStub(channel),
@@ -225,6 +247,7 @@ class EtcdClient:
                 raise Rejected(_code(error)) from None
             self._failed(endpoint)
             raise EtcdError(_code(error)) from None
+        self._confirm(endpoint, response.header)
         endpoint.failures = 0
         if not response.succeeded:
             return Conflict()
@@ -246,6 +269,7 @@ class EtcdClient:
         except grpc.RpcError as error:
             self._failed(endpoint)
             raise EtcdError(_code(error)) from None
+        self._confirm(endpoint, response.header)
         return response.kvs[0].value if response.kvs else None
 
     def load(self, first: str = "", end: str = "", revision: int = 0) -> tuple[int, dict[str, bytes]]:
@@ -271,6 +295,7 @@ class EtcdClient:
                     continue
                 self._failed(endpoint)
                 raise EtcdError(_code(error)) from None
+            self._confirm(endpoint, response.header)
             revision = revision or response.header.revision
             for kv in response.kvs:
                 found[_text(kv.key)[len(self._prefix) :]] = kv.value
@@ -310,6 +335,7 @@ class EtcdClient:
                     raise Compacted
                 if response.canceled:
                     raise EtcdError("the watch was cancelled")
+                self._confirm(endpoint, response.header)
                 if response.created:
                     yield None
                 yield from revisions.take(response)
@@ -354,35 +380,31 @@ class EtcdClient:
     def member_health(self) -> list[MemberHealth]:
         """Check all endpoints at once, within ``CALL_SECONDS``. Nothing is written."""
         read = rpc_pb2.RangeRequest(key=self._key(""), keys_only=True)
-        checks = [
-            (
-                self._workers.submit(endpoint.kv.Range, read, timeout=CALL_SECONDS),
-                self._workers.submit(
-                    endpoint.maintenance.Status, rpc_pb2.StatusRequest(), timeout=CALL_SECONDS
-                ),
-            )
-            for endpoint in self._endpoints
+        reads = [self._workers.submit(each.kv.Range, read, timeout=CALL_SECONDS) for each in self._endpoints]
+        return [
+            self._health(number, listed, has_quorum=reads[number].exception() is None)
+            for number, listed in enumerate(self._list_members_of_all())
         ]
-        health = []
-        for linearizable_read, status in checks:
-            if linearizable_read.exception() is None:
-                health.append(MemberHealth.HEALTHY)
-            elif status.exception() is None:
-                health.append(MemberHealth.NO_QUORUM)
-            else:
-                health.append(MemberHealth.UNREACHABLE)
-        return health
 
     def first_member_health(self) -> MemberHealth:
         """Check only the member on this partition's node. A healthy one costs a single call."""
         endpoint = self._endpoints[0]
+        read = rpc_pb2.RangeRequest(key=self._key(""), keys_only=True)
+        has_quorum = False
         with suppress(grpc.RpcError):
-            endpoint.kv.Range(rpc_pb2.RangeRequest(key=self._key(""), keys_only=True), timeout=CALL_SECONDS)
-            return MemberHealth.HEALTHY
-        with suppress(EtcdError):
-            self.member_status(0)
-            return MemberHealth.NO_QUORUM
-        return MemberHealth.UNREACHABLE
+            if _is_checked(endpoint, endpoint.kv.Range(read, timeout=CALL_SECONDS).header):
+                return MemberHealth.HEALTHY
+            has_quorum = True
+        return self._health(0, _list_members(endpoint), has_quorum=has_quorum)
+
+    def _health(
+        self, number: int, listed: rpc_pb2.MemberListResponse | None, *, has_quorum: bool
+    ) -> MemberHealth:
+        if listed is None:
+            return MemberHealth.UNREACHABLE
+        if not self._accepts(self._endpoints[number], listed):
+            return MemberHealth.FOREIGN
+        return MemberHealth.HEALTHY if has_quorum else MemberHealth.NO_QUORUM
 
     def reads(self, number: int) -> bool:
         """Return whether a member responds to a read, which it does not while it is being defragmented."""
@@ -449,13 +471,8 @@ class EtcdClient:
         Raises:
             EtcdError: The store was not reached.
         """
-        endpoint = self._best()
-        try:
-            response = endpoint.cluster.MemberList(rpc_pb2.MemberListRequest(), timeout=CALL_SECONDS)
-        except grpc.RpcError as error:
-            self._failed(endpoint)
-            raise EtcdError(_code(error)) from None
-        return {url: member.ID for member in response.members for url in member.peerURLs}
+        listed = self._check(self._best())
+        return {url: member.ID for member in listed.members for url in member.peerURLs}
 
     def replace_member(self, member_id: int, peer_url: str) -> None:
         """Remove the member with this id, and add a new member at this peer URL.
@@ -485,7 +502,7 @@ class EtcdClient:
 
         Only one member is asked. If it fails, later calls prefer the other members.
         """
-        endpoint = self._best()
+        endpoint = self._preferred()
         try:
             return _member_status(endpoint.maintenance.Status(rpc_pb2.StatusRequest(), timeout=CALL_SECONDS))
         except grpc.RpcError:
@@ -497,6 +514,47 @@ class EtcdClient:
         self._failed(self._watched)
 
     def _best(self) -> _Endpoint:
+        """Return the preferred endpoint that leads to the pool's cluster, or raise EtcdError."""
+        for _ in self._endpoints:
+            endpoint = self._preferred()
+            with suppress(ForeignCluster):
+                if time.monotonic() >= endpoint.checked_until:
+                    self._check(endpoint)
+                return endpoint
+        raise ForeignCluster("no endpoint leads to the pool's etcd cluster")
+
+    def _confirm(self, endpoint: _Endpoint, header: rpc_pb2.ResponseHeader) -> None:
+        """Raise EtcdError unless the response with this header is from the pool's cluster."""
+        if _is_checked(endpoint, header):
+            return
+        current = self._check(endpoint).header
+        if _sender(current) != _sender(header) or current.raft_term < header.raft_term:
+            raise EtcdError("another etcd member has responded at the same endpoint")
+
+    def _check(self, endpoint: _Endpoint) -> rpc_pb2.MemberListResponse:
+        """Return the endpoint's member list. Raise EtcdError unless it is that of the pool's cluster."""
+        listed = _list_members(endpoint)
+        if listed is not None and self._accepts(endpoint, listed):
+            return listed
+        self._failed(endpoint)
+        if listed is None:
+            raise EtcdError("the etcd member did not list its cluster's members")
+        raise ForeignCluster(f"{endpoint.address} does not lead to the pool's etcd cluster")
+
+    def _accepts(self, endpoint: _Endpoint, listed: rpc_pb2.MemberListResponse) -> bool:
+        if not self._cluster.accepts(endpoint.number, listed):
+            endpoint.checked_until = float("-inf")
+            endpoint.checked_terms.clear()
+            return False
+        endpoint.checked_terms[_sender(listed.header)] = listed.header.raft_term
+        endpoint.checked_until = time.monotonic() + _CHECK_SECONDS
+        return True
+
+    def _list_members_of_all(self) -> list[rpc_pb2.MemberListResponse | None]:
+        calls = [self._workers.submit(_list_members, endpoint) for endpoint in self._endpoints]
+        return [call.result() for call in calls]
+
+    def _preferred(self) -> _Endpoint:
         now = time.monotonic()
         with self._lock:
             for endpoint in self._endpoints:
@@ -506,11 +564,34 @@ class EtcdClient:
 
     def _failed(self, endpoint: _Endpoint) -> None:
         with self._lock:
+            endpoint.checked_until = float("-inf")  # its member may restart with other data
             endpoint.failures = min(endpoint.failures + 1, 5)
             endpoint.avoid_until = time.monotonic() + _AVOID_SECONDS * 2 ** (endpoint.failures - 1)
 
     def _key(self, key: str) -> bytes:
         return (self._prefix + key).encode()
+
+
+def _list_members(endpoint: _Endpoint) -> rpc_pb2.MemberListResponse | None:
+    """Return None if the member does not respond. It responds from its own state, even without a quorum."""
+    try:
+        listed: rpc_pb2.MemberListResponse = endpoint.cluster.MemberList(
+            rpc_pb2.MemberListRequest(), timeout=CALL_SECONDS
+        )
+        if not listed.HasField("header"):  # etcd's gRPC proxy lists only itself
+            status = endpoint.maintenance.Status(rpc_pb2.StatusRequest(), timeout=CALL_SECONDS)
+            listed.header.CopyFrom(status.header)
+    except grpc.RpcError:
+        return None
+    return listed
+
+
+def _sender(header: rpc_pb2.ResponseHeader) -> tuple[int, int]:
+    return header.cluster_id, header.member_id
+
+
+def _is_checked(endpoint: _Endpoint, header: rpc_pb2.ResponseHeader) -> bool:
+    return endpoint.checked_terms.get(_sender(header)) == header.raft_term
 
 
 def grouped(operations: list[rpc_pb2.RequestOp]) -> list[rpc_pb2.RequestOp]:

@@ -14,7 +14,7 @@ from tests.unit.node.etcd.members import SECONDS_MAX, Members
 def test_members_are_reported_by_node_and_one_without_a_quorum_is_not_healthy(tmp_path):
     with closing(Members(tmp_path)) as members:
         settings = node_settings.partition(tmp_path / "data", 2)
-        with closing(EtcdClient(settings.store)) as store:
+        with closing(EtcdClient(settings.store, settings.index)) as store:
             check = HealthChecks(settings, store, NodeConditions()).store_members
             members.start(1, 2)
             one_down = (MemberHealth.UNREACHABLE, MemberHealth.HEALTHY, MemberHealth.HEALTHY)

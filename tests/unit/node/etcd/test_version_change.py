@@ -50,7 +50,9 @@ def serves(pool, binary, how=""):
         try:
             until(lambda: process.poll() is not None or is_ready(), SECONDS_MAX, log.read_text)
             if how == "write":
-                with contextlib.closing(EtcdClient(node_settings.partition(pool, 0).store)) as client:
+                store = node_settings.partition(pool, 0).store
+                alone = replace(store, endpoints=store.endpoints[:1], member_peer_urls=())
+                with contextlib.closing(EtcdClient(alone)) as client:
                     client.transact(None, None, {"header": b"value"})
             return process.returncode is None
         finally:

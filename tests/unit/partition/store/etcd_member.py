@@ -30,7 +30,7 @@ def running_etcd(directory: Path) -> Iterator[StoreSettings]:
     assert member
     alone = replace(member, initial_cluster=f"{member.name}={member.peer_url}")
     store = settings.load(PartitionSettings, node / "partition.json").store
-    store = replace(store, endpoints=store.endpoints[:1])
+    store = replace(store, endpoints=store.endpoints[:1], member_peer_urls=())
     with (directory / "etcd.log").open("wb") as log:
         process = subprocess.Popen(store_member.command(alone, joining=False), stderr=log)
     try:

@@ -1,0 +1,102 @@
+"""Checks that an etcd endpoint leads to the pool's cluster, and remembers that cluster across restarts.
+
+The check is independent of the node agent's. :mod:`hsm_pool.partition.core.cluster.store_cluster` has its
+rules.
+"""
+
+from __future__ import annotations
+
+import json
+import threading
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+import structlog
+
+from hsm_pool.common.files.atomic_write import write_atomically
+from hsm_pool.common.settings import StoreSettings
+from hsm_pool.partition.core.cluster import store_cluster
+from hsm_pool.partition.core.cluster.store_cluster import Cluster
+from mhsm.etcd.v3.rpc_pb2 import MemberListResponse
+
+_log = structlog.get_logger()
+
+
+class ClusterCheck:
+    """Thread-safe.
+
+    ``index`` is the partition's. ``file`` stores the cluster, unless it is None. ``ask_all`` returns the
+    member list of each endpoint, or None for one that is silent.
+    """
+
+    def __init__(
+        self,
+        settings: StoreSettings,
+        index: int,
+        file: Path | None,
+        ask_all: Callable[[], Sequence[MemberListResponse | None]],
+    ) -> None:
+        urls = settings.member_peer_urls
+        self._peer_urls = urls[index : index + 1] + urls[:index] + urls[index + 1 :]
+        """By endpoint. It is empty for an external cluster."""
+        self._endpoints = sorted(settings.endpoints)
+        self._file = file
+        self._ask_all = ask_all
+        self._lock = threading.Lock()
+        self._known = self._read() or (Cluster(None, frozenset(urls)) if urls else None)
+
+    def accepts(self, number: int, listed: MemberListResponse) -> bool:
+        """Return whether the member list from the endpoint with this index is that of the pool's cluster."""
+        found = _cluster_of(listed)
+        known = self._known
+        if known and not found.continues(known):
+            return False
+        if self._peer_urls:
+            # A copy of another node's data runs under that node's member ID.
+            own = (member for member in listed.members if listed.header.member_id == member.ID)
+            if not any(self._peer_urls[number] in member.peerURLs for member in own):
+                return False
+            return self._learn(known, found._replace(members=frozenset(self._peer_urls)))
+        if found == known:
+            return True
+        chosen = store_cluster.choose(known, [each and _cluster_of(each) for each in self._ask_all()])
+        return chosen is not None and self._learn(known, chosen) and found.agrees_with(chosen)
+
+    def _learn(self, known: Cluster | None, cluster: Cluster) -> bool:
+        """Replace ``known``. Return False if another thread has learned a different cluster meanwhile."""
+        with self._lock:
+            if self._known and self._known != known:
+                return cluster.agrees_with(self._known)
+            if cluster != known:
+                self._known = cluster
+                self._write(cluster)
+            return True
+
+    def _read(self) -> Cluster | None:
+        """Return None if no cluster is stored, or if the operator has since named other endpoints."""
+        if self._file is None or not self._file.exists():
+            return None
+        try:
+            stored = json.loads(self._file.read_bytes())
+            if stored["endpoints"] == self._endpoints:
+                return Cluster(int(stored["cluster_id"], 16), frozenset(stored["members"]))
+        except (OSError, ValueError, TypeError, KeyError):
+            _log.warning("ignoring a damaged file", file=self._file.name)
+        return None
+
+    def _write(self, cluster: Cluster) -> None:
+        if self._file is None:
+            return
+        stored = {
+            "cluster_id": f"{cluster.cluster_id:x}",
+            "members": sorted(cluster.members),
+            "endpoints": self._endpoints,
+        }
+        with suppress(OSError):  # a full disk must not stop the partition; the next start learns it again
+            write_atomically(self._file, json.dumps(stored).encode())
+
+
+def _cluster_of(listed: MemberListResponse) -> Cluster:
+    urls = (min(member.peerURLs, default="") for member in listed.members)
+    return Cluster(listed.header.cluster_id, frozenset(urls))
