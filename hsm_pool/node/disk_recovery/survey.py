@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -106,10 +106,12 @@ def read_newest(
         Unusable: No disk has data, or the operator must choose one.
     """
     stores = dict.fromkeys([store for path in paths for store in sources.find_stores(path)])
-    found, newest = _read_all(stores, pool_id, {})
-    if overruled := _overruled(found):
+    found, newest = _read_all(stores, pool_id, {}, ())
+    overruled = _overruled(found)
+    misplaced = _misplaced(found)
+    if overruled or misplaced:
         del newest
-        found, newest = _read_all(stores, pool_id, overruled)
+        found, newest = _read_all(stores, pool_id, overruled, misplaced)
     for disk in found:
         on_read(disk)
     if newest is None:
@@ -127,11 +129,14 @@ def read_newest(
 
 
 def _read_all(
-    stores: Iterable[Path], pool_id: str, overruled: Mapping[Path, int]
+    stores: Iterable[Path], pool_id: str, overruled: Mapping[Path, int], misplaced: Collection[Path]
 ) -> tuple[list[Disk], tuple[Disk, DiskCopy] | None]:
     found = []
     newest: tuple[Disk, DiskCopy] | None = None
     for store in stores:
+        if store in misplaced:
+            found.append(Disk(store, NoData(f"{store} was copied from another pool")))
+            continue
         try:
             disk, copy = disks.read(store, pool_id)
             if store in overruled:
@@ -143,6 +148,16 @@ def _read_all(
             disk = Disk(store, type(error)(*error.args))  # a traceback would retain the disk's content
         found.append(disk)
     return found, newest
+
+
+def _misplaced(found: Sequence[Disk]) -> set[Path]:
+    """Return the stores that were copied from another pool into a node of a pool that still has a disk."""
+    pool_ids = {disk.pool_id for disk in found if disk.pool_id}
+    return {
+        disk.path
+        for disk in found
+        if disk.pool_id and any(_saved_heads(disk.path, other) for other in pool_ids - {disk.pool_id})
+    }
 
 
 def _overruled(found: Sequence[Disk]) -> dict[Path, int]:

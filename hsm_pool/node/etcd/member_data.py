@@ -72,7 +72,9 @@ def read(data_directory: Path, binary: Minor) -> StoredVersion | None:
 
 
 def _read(member: Path, binary: Minor) -> StoredVersion | None:
-    snapshot_index, v2 = _newest_snapshot(member)  # the version in the v2 store is all that 3.4 reads
+    snapshot_index, snapshot = newest_snapshot(member.parent)
+    match = _SNAPSHOT_VERSION.search(snapshot)
+    v2 = _minor(match[1]) if match else _UNSET  # the version in the v2 store is all that 3.4 reads
     newest = _UNSET
     last_v3_index = 0
     has_v2_requests = False
@@ -110,14 +112,13 @@ def _read(member: Path, binary: Minor) -> StoredVersion | None:
     return StoredVersion(newest, v2 <= binary)
 
 
-def _newest_snapshot(member: Path) -> tuple[int, Minor]:
-    """Return its Raft index, and the version in its v2 store."""
-    snapshot = max(member.glob("snap/*.snap"), default=None)
+def newest_snapshot(store: Path) -> tuple[int, bytes]:
+    """Return its Raft index and the content of its file, which are 0 and empty if there is none."""
+    snapshot = max(store.glob("member/snap/*.snap"), default=None)
     if snapshot is None:
-        return 0, _UNSET
+        return 0, b""
     with open_file(snapshot) as file:
-        match = _SNAPSHOT_VERSION.search(file.read(_SNAPSHOT_BYTES_MAX))
-    return wal_frames.index_in_name(snapshot), _minor(match[1]) if match else _UNSET
+        return wal_frames.index_in_name(snapshot), file.read(_SNAPSHOT_BYTES_MAX)
 
 
 def cluster_entries(store: Path, after: int) -> Iterator[RaftEntry]:

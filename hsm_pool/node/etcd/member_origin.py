@@ -21,13 +21,13 @@ from typing import Final
 from google.protobuf.message import DecodeError
 
 from hsm_pool.node.etcd import bolt, member_data, wal, wal_frames
-from mhsm.etcd.v3.wal_pb2 import ConfChange, InternalRaftRequest, RaftEntry, V2Request, WalMetadata, WalRecord
+from mhsm.etcd.v3.wal_pb2 import ConfChange, SnapshotFile, WalMetadata, WalRecord
 
 _POOL_KEY: Final = re.compile(rb"/mhsm/([0-9a-f]{32})/")
 _KEYS_SEARCHED_MAX: Final = 1000
-_STARTED_MEMBER: Final = re.compile(rb"/0/members/([0-9a-f]{1,16})/attributes")
-_FIRST_TERM_SNAPSHOT: Final = f"{1:016x}-"
-"""How the name of a restored snapshot begins. A cluster's first leader already has term 2."""
+_TERM_BEFORE_A_LEADER: Final = 1
+"""Only a restore creates a snapshot in this Raft term, because a cluster's first leader has term 2."""
+_UNREADABLE: Final = (OSError, ValueError, LookupError, TypeError, DecodeError)
 _HEADER_RECORDS: Final = 2
 _HEADER_RECORD_BYTES_MAX: Final = 1024
 
@@ -44,48 +44,72 @@ class Foreign(StrEnum):
 
 @dataclass(slots=True)
 class Origin:
-    """What a member's files say about it. The sets have member IDs."""
+    """What a member's files say about it and its cluster."""
 
     member_id: int = 0
     is_restored: bool = False
     pool_id: str = ""
     """Empty if the database has no pool."""
     peer_urls: dict[int, list[str]] = field(default_factory=dict)
-    started: set[int] = field(default_factory=set)
-    """A member that was added to a running cluster has no name until it starts."""
-    removed: set[int] = field(default_factory=set)
+    """By member ID. A new member is missing until it has received its own addition."""
+    is_removed: bool = False
+    was_alone: bool = False
+    """Whether the cluster had only one member at its newest snapshot, or after a later removal."""
 
 
 def judge(origin: Origin, pool_id: str, peer_url: str) -> Foreign | None:
+    """Each verdict needs positive evidence, because a wrong one would make an intact disk useless."""
     if origin.is_restored:
         return Foreign.RESTORED
     if origin.pool_id not in {"", pool_id}:
         return Foreign.OTHER_POOL
-    if origin.member_id in origin.removed:
-        return Foreign.REMOVED
-    if origin.member_id not in origin.peer_urls:  # a new member has not yet received its own addition
-        return None
-    if peer_url not in origin.peer_urls[origin.member_id]:
+    if peer_url not in origin.peer_urls.get(origin.member_id, [peer_url]):
         return Foreign.OTHER_NODE
-    # A replacement removes a member only while both others work.
-    if origin.removed and origin.started - origin.removed <= {origin.member_id}:
+    if origin.is_removed:
+        return Foreign.REMOVED
+    if origin.was_alone:  # a replacement removes a member only while both others work
         return Foreign.ALONE
     return None
 
 
 def read(store: Path) -> Origin:
-    """Return an origin without members if the files are damaged. etcd itself reports that."""
+    """Return what can be read. etcd itself reports damage, and rebuilds a missing database from its log."""
     origin = Origin()
-    try:
-        snapshot = max(store.glob("member/snap/*.snap"), default=None)
-        origin.is_restored = snapshot is not None and snapshot.name.startswith(_FIRST_TERM_SNAPSHOT)
-        origin.member_id = _member_id(store)
-        # etcd updates the database up to 10 s after the log.
-        for entry in member_data.cluster_entries(store, _read_database(store, origin)):
-            _apply(entry, origin)
-    except (OSError, ValueError, LookupError, TypeError, DecodeError):
-        return Origin(is_restored=origin.is_restored, pool_id=origin.pool_id)
+    with suppress(*_UNREADABLE):
+        _read_database(store, origin)
+    with suppress(*_UNREADABLE):
+        _read_raft_state(store, origin)
     return origin
+
+
+def _read_database(store: Path, origin: Origin) -> None:
+    with member_data.open_file(store / "member" / "snap" / "db") as file:
+        database = bolt.Database(file)
+        for _, member in database.items(b"members"):
+            _note_peer_urls(member, origin)
+        stored = islice(member_data.stored_keys(database), _KEYS_SEARCHED_MAX)
+        matches = filter(None, (_POOL_KEY.match(each.key) for _, each in stored))
+        origin.pool_id = next((match[1].decode() for match in matches), "")
+
+
+def _read_raft_state(store: Path, origin: Origin) -> None:
+    """Follow the membership as Raft does. The database's list can be outdated, in every etcd release."""
+    origin.member_id = _member_id(store)
+    snapshot = SnapshotFile.FromString(member_data.newest_snapshot(store)[1]).snapshot.metadata
+    origin.is_restored = snapshot.term == _TERM_BEFORE_A_LEADER
+    voters = set(snapshot.conf_state.voters)
+    origin.was_alone = len(voters) == 1
+    for entry in sorted(member_data.cluster_entries(store, snapshot.index), key=lambda entry: entry.index):
+        if entry.type != member_data.CONFIGURATION_ENTRY:
+            continue
+        change = ConfChange.FromString(entry.data)
+        if change.type == member_data.REMOVAL:
+            voters.discard(change.node_id)
+            origin.is_removed |= change.node_id == origin.member_id
+            origin.was_alone |= len(voters) == 1
+        else:
+            voters.add(change.node_id)
+            _note_peer_urls(change.context, origin)
 
 
 def _member_id(store: Path) -> int:
@@ -97,41 +121,6 @@ def _member_id(store: Path) -> int:
     raise ValueError("the log does not name its member")
 
 
-def _read_database(store: Path, origin: Origin) -> int:
-    """Return the last Raft index in the database. etcd rebuilds a missing or empty one from the log."""
-    with (
-        suppress(FileNotFoundError, bolt.UnknownFormat),
-        member_data.open_file(store / "member" / "snap" / "db") as file,
-    ):
-        database = bolt.Database(file)
-        stored = islice(member_data.stored_keys(database), _KEYS_SEARCHED_MAX)
-        matches = filter(None, (_POOL_KEY.match(each.key) for _, each in stored))
-        origin.pool_id = next((match[1].decode() for match in matches), "")
-        for _, member in database.items(b"members"):
-            _add(member, origin)
-        origin.removed.update(int(key, 16) for key, _ in database.items(b"members_removed"))
-        return member_data.applied_index(database)
-    return 0
-
-
-def _apply(entry: RaftEntry, origin: Origin) -> None:
-    if entry.type == member_data.CONFIGURATION_ENTRY:
-        change = ConfChange.FromString(entry.data)
-        if change.type == member_data.REMOVAL:
-            origin.removed.add(change.node_id)
-        else:
-            _add(change.context, origin)
-        return
-    request = V2Request.FromString(entry.data)
-    if request.method != b"PUT":
-        if member_id := InternalRaftRequest.FromString(entry.data).cluster_member_attr_set.member_id:
-            origin.started.add(member_id)
-    elif match := _STARTED_MEMBER.fullmatch(request.path):
-        origin.started.add(int(match[1], 16))
-
-
-def _add(description: bytes, origin: Origin) -> None:
+def _note_peer_urls(description: bytes, origin: Origin) -> None:
     member = json.loads(description)
-    origin.peer_urls[member["id"]] = member["peerURLs"]
-    if member.get("name"):
-        origin.started.add(member["id"])
+    origin.peer_urls[member["id"]] = list(member["peerURLs"])

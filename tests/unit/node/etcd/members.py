@@ -37,13 +37,13 @@ class Members:
         self._logs = [directory / f"{index}.log" for index in range(3)]
         self.client = EtcdClient(settings.load(PartitionSettings, nodes[0] / "partition.json").store)
 
-    def start(self, *indexes: int, binary: str = "") -> None:
+    def start(self, *indexes: int, binary: str = "", joining: bool = False) -> None:
         """Start members at once, as their agents would, each with a new log."""
         if binary:
             self._members = [replace(member, binary=binary) for member in self._members]
         commands = {
             index: [
-                *store_member.command(self._members[index], joining=False),
+                *store_member.command(self._members[index], joining=joining),
                 f"--snapshot-count={SNAPSHOT_COUNT}",
             ]
             for index in indexes

@@ -15,7 +15,7 @@ _sym_db = _symbol_database.Default()
 from mhsm.etcd.v3 import rpc_pb2 as mhsm_dot_etcd_dot_v3_dot_rpc__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x16mhsm/etcd/v3/wal.proto\x12\x0c\x65tcdserverpb\x1a\x16mhsm/etcd/v3/rpc.proto\"4\n\tWalRecord\x12\x0c\n\x04type\x18\x01 \x01(\x03\x12\x0b\n\x03\x63rc\x18\x02 \x01(\r\x12\x0c\n\x04\x64\x61ta\x18\x03 \x01(\x0c\"\x1e\n\x0bWalMetadata\x12\x0f\n\x07node_id\x18\x01 \x01(\x04\"D\n\tRaftEntry\x12\x0c\n\x04type\x18\x01 \x01(\x05\x12\x0c\n\x04term\x18\x02 \x01(\x04\x12\r\n\x05index\x18\x03 \x01(\x04\x12\x0c\n\x04\x64\x61ta\x18\x04 \x01(\x0c\")\n\tHardState\x12\x0c\n\x04term\x18\x01 \x01(\x04\x12\x0e\n\x06\x63ommit\x18\x03 \x01(\x04\"<\n\nConfChange\x12\x0c\n\x04type\x18\x02 \x01(\x05\x12\x0f\n\x07node_id\x18\x03 \x01(\x04\x12\x0f\n\x07\x63ontext\x18\x04 \x01(\x0c\"8\n\tV2Request\x12\x0e\n\x06method\x18\x02 \x01(\x0c\x12\x0c\n\x04path\x18\x03 \x01(\x0c\x12\r\n\x05value\x18\x04 \x01(\x0c\"+\n\x18\x43lusterVersionSetRequest\x12\x0f\n\x07version\x18\x01 \x01(\x0c\"0\n\x1b\x43lusterMemberAttrSetRequest\x12\x11\n\tmember_id\x18\x01 \x01(\x04\"\xfa\x01\n\x13InternalRaftRequest\x12%\n\x03txn\x18\x06 \x01(\x0b\x32\x18.etcdserverpb.TxnRequest\x12)\n\x05\x61larm\x18\n \x01(\x0b\x32\x1a.etcdserverpb.AlarmRequest\x12\x44\n\x13\x63luster_version_set\x18\x94\n \x01(\x0b\x32&.etcdserverpb.ClusterVersionSetRequest\x12K\n\x17\x63luster_member_attr_set\x18\x95\n \x01(\x0b\x32).etcdserverpb.ClusterMemberAttrSetRequestb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x16mhsm/etcd/v3/wal.proto\x12\x0c\x65tcdserverpb\x1a\x16mhsm/etcd/v3/rpc.proto\"4\n\tWalRecord\x12\x0c\n\x04type\x18\x01 \x01(\x03\x12\x0b\n\x03\x63rc\x18\x02 \x01(\r\x12\x0c\n\x04\x64\x61ta\x18\x03 \x01(\x0c\"\x1e\n\x0bWalMetadata\x12\x0f\n\x07node_id\x18\x01 \x01(\x04\"D\n\tRaftEntry\x12\x0c\n\x04type\x18\x01 \x01(\x05\x12\x0c\n\x04term\x18\x02 \x01(\x04\x12\r\n\x05index\x18\x03 \x01(\x04\x12\x0c\n\x04\x64\x61ta\x18\x04 \x01(\x0c\")\n\tHardState\x12\x0c\n\x04term\x18\x01 \x01(\x04\x12\x0e\n\x06\x63ommit\x18\x03 \x01(\x04\"<\n\nConfChange\x12\x0c\n\x04type\x18\x02 \x01(\x05\x12\x0f\n\x07node_id\x18\x03 \x01(\x04\x12\x0f\n\x07\x63ontext\x18\x04 \x01(\x0c\"\x88\x02\n\x0cSnapshotFile\x12\x35\n\x08snapshot\x18\x02 \x01(\x0b\x32#.etcdserverpb.SnapshotFile.Snapshot\x1a\x1b\n\tConfState\x12\x0e\n\x06voters\x18\x01 \x03(\x04\x1a\x61\n\x08Metadata\x12\x38\n\nconf_state\x18\x01 \x01(\x0b\x32$.etcdserverpb.SnapshotFile.ConfState\x12\r\n\x05index\x18\x02 \x01(\x04\x12\x0c\n\x04term\x18\x03 \x01(\x04\x1a\x41\n\x08Snapshot\x12\x35\n\x08metadata\x18\x02 \x01(\x0b\x32#.etcdserverpb.SnapshotFile.Metadata\"8\n\tV2Request\x12\x0e\n\x06method\x18\x02 \x01(\x0c\x12\x0c\n\x04path\x18\x03 \x01(\x0c\x12\r\n\x05value\x18\x04 \x01(\x0c\"+\n\x18\x43lusterVersionSetRequest\x12\x0f\n\x07version\x18\x01 \x01(\x0c\"\x1d\n\x1b\x43lusterMemberAttrSetRequest\"\xfa\x01\n\x13InternalRaftRequest\x12%\n\x03txn\x18\x06 \x01(\x0b\x32\x18.etcdserverpb.TxnRequest\x12)\n\x05\x61larm\x18\n \x01(\x0b\x32\x1a.etcdserverpb.AlarmRequest\x12\x44\n\x13\x63luster_version_set\x18\x94\n \x01(\x0b\x32&.etcdserverpb.ClusterVersionSetRequest\x12K\n\x17\x63luster_member_attr_set\x18\x95\n \x01(\x0b\x32).etcdserverpb.ClusterMemberAttrSetRequestb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -32,12 +32,20 @@ if _descriptor._USE_C_DESCRIPTORS == False:
   _globals['_HARDSTATE']._serialized_end=261
   _globals['_CONFCHANGE']._serialized_start=263
   _globals['_CONFCHANGE']._serialized_end=323
-  _globals['_V2REQUEST']._serialized_start=325
-  _globals['_V2REQUEST']._serialized_end=381
-  _globals['_CLUSTERVERSIONSETREQUEST']._serialized_start=383
-  _globals['_CLUSTERVERSIONSETREQUEST']._serialized_end=426
-  _globals['_CLUSTERMEMBERATTRSETREQUEST']._serialized_start=428
-  _globals['_CLUSTERMEMBERATTRSETREQUEST']._serialized_end=476
-  _globals['_INTERNALRAFTREQUEST']._serialized_start=479
-  _globals['_INTERNALRAFTREQUEST']._serialized_end=729
+  _globals['_SNAPSHOTFILE']._serialized_start=326
+  _globals['_SNAPSHOTFILE']._serialized_end=590
+  _globals['_SNAPSHOTFILE_CONFSTATE']._serialized_start=397
+  _globals['_SNAPSHOTFILE_CONFSTATE']._serialized_end=424
+  _globals['_SNAPSHOTFILE_METADATA']._serialized_start=426
+  _globals['_SNAPSHOTFILE_METADATA']._serialized_end=523
+  _globals['_SNAPSHOTFILE_SNAPSHOT']._serialized_start=525
+  _globals['_SNAPSHOTFILE_SNAPSHOT']._serialized_end=590
+  _globals['_V2REQUEST']._serialized_start=592
+  _globals['_V2REQUEST']._serialized_end=648
+  _globals['_CLUSTERVERSIONSETREQUEST']._serialized_start=650
+  _globals['_CLUSTERVERSIONSETREQUEST']._serialized_end=693
+  _globals['_CLUSTERMEMBERATTRSETREQUEST']._serialized_start=695
+  _globals['_CLUSTERMEMBERATTRSETREQUEST']._serialized_end=724
+  _globals['_INTERNALRAFTREQUEST']._serialized_start=727
+  _globals['_INTERNALRAFTREQUEST']._serialized_end=977
 # @@protoc_insertion_point(module_scope)

@@ -5,8 +5,10 @@ The fields of etcd's write-ahead log that this project reads, written for this p
 the same in etcd 3.4 to 3.7.
 """
 
+from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
+from google.protobuf.internal import containers as _containers
 from mhsm.etcd.v3 import rpc_pb2 as _rpc_pb2
 import builtins as _builtins
 import sys
@@ -48,7 +50,7 @@ Global___WalRecord: _TypeAlias = WalRecord  # noqa: Y015
 
 @_typing.final
 class WalMetadata(_message.Message):
-    """etcdserverpb.Metadata, the data of the first record but one in each segment."""
+    """etcdserverpb.Metadata, the data of the second record in each segment."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -150,6 +152,94 @@ class ConfChange(_message.Message):
 Global___ConfChange: _TypeAlias = ConfChange  # noqa: Y015
 
 @_typing.final
+class SnapshotFile(_message.Message):
+    """snappb.Snapshot, the content of a *.snap file."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class ConfState(_message.Message):
+        """raftpb.ConfState."""
+
+        DESCRIPTOR: _descriptor.Descriptor
+
+        VOTERS_FIELD_NUMBER: _builtins.int
+        @_builtins.property
+        def voters(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+        def __init__(
+            self,
+            *,
+            voters: _abc.Iterable[_builtins.int] | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["voters", b"voters"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
+    class Metadata(_message.Message):
+        """raftpb.SnapshotMetadata."""
+
+        DESCRIPTOR: _descriptor.Descriptor
+
+        CONF_STATE_FIELD_NUMBER: _builtins.int
+        INDEX_FIELD_NUMBER: _builtins.int
+        TERM_FIELD_NUMBER: _builtins.int
+        index: _builtins.int
+        term: _builtins.int
+        @_builtins.property
+        def conf_state(self) -> Global___SnapshotFile.ConfState: ...
+        def __init__(
+            self,
+            *,
+            conf_state: Global___SnapshotFile.ConfState | None = ...,
+            index: _builtins.int = ...,
+            term: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _typing.Literal["conf_state", b"conf_state"]  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["conf_state", b"conf_state", "index", b"index", "term", b"term"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
+    class Snapshot(_message.Message):
+        """raftpb.Snapshot."""
+
+        DESCRIPTOR: _descriptor.Descriptor
+
+        METADATA_FIELD_NUMBER: _builtins.int
+        @_builtins.property
+        def metadata(self) -> Global___SnapshotFile.Metadata: ...
+        def __init__(
+            self,
+            *,
+            metadata: Global___SnapshotFile.Metadata | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _typing.Literal["metadata", b"metadata"]  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["metadata", b"metadata"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    SNAPSHOT_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def snapshot(self) -> Global___SnapshotFile.Snapshot: ...
+    def __init__(
+        self,
+        *,
+        snapshot: Global___SnapshotFile.Snapshot | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["snapshot", b"snapshot"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["snapshot", b"snapshot"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SnapshotFile: _TypeAlias = SnapshotFile  # noqa: Y015
+
+@_typing.final
 class V2Request(_message.Message):
     """etcdserverpb.Request, with which etcd 3.4 and 3.5 store the cluster's version and members."""
 
@@ -203,16 +293,12 @@ class ClusterMemberAttrSetRequest(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
-    MEMBER_ID_FIELD_NUMBER: _builtins.int
-    member_id: _builtins.int
     def __init__(
         self,
-        *,
-        member_id: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["member_id", b"member_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1,0 +1,76 @@
+"""The procedures. Each changes the members of a serving pool, and leaves the pool running."""
+
+from __future__ import annotations
+
+from contextlib import contextmanager
+from functools import partial
+
+from hsm_pool.data_directory import node_settings
+from tests.support import etcd_by_hand as by_hand
+from tests.support.loopback_machines import ALL, copy
+
+
+def member_of(site, index):
+    return node_settings.agent(site.directory(index), index).store_member
+
+
+@contextmanager
+def stopped(site):
+    """The whole pool stops, because etcd's manual says so, and an old leader would reject some of the data."""
+    for directory in set(map(site.directory, ALL)):
+        site.run(f"mhsm down --data-dir {directory}")
+    yield
+    site.up(*ALL)
+
+
+def restore_snapshot(site, nodes, *, with_cluster_flags):
+    with stopped(site):
+        for index in nodes:
+            by_hand.restore(site.snapshot, member_of(site, index), with_cluster_flags=with_cluster_flags)
+
+
+def force_new_cluster(site, nodes, *, adds_member):
+    """etcd's manual continues by adding the other members again."""
+    with stopped(site):
+        for index in nodes:
+            member = member_of(site, index)
+            with by_hand.running(member, "--force-new-cluster"):
+                if adds_member:
+                    other = member_of(site, (index + 1) % len(ALL))
+                    by_hand.retry(member, "member", "add", other.name, f"--peer-urls={other.peer_url}")
+
+
+def remove_members(site, nodes):
+    """etcd does not remove its last member, so three nodes end like two, after the attempt."""
+    last = member_of(site, (*(set(ALL) - set(nodes)), *nodes)[0])
+    ids = by_hand.member_ids(last)
+    for member in (member_of(site, index) for index in reversed(nodes)):
+        if member == last:
+            assert by_hand.etcdctl(last, "member", "remove", ids[member.peer_url]).returncode != 0
+        else:
+            by_hand.retry(last, "member", "remove", ids[member.peer_url])
+
+
+def copy_other_node(site, nodes):
+    with stopped(site):
+        for index in ALL:
+            copy(member_of(site, index).data_directory, site.home / f"store-{index}")
+        for index in nodes:
+            by_hand.copy_store(site.home / f"store-{(index + 1) % len(ALL)}", member_of(site, index))
+
+
+def copy_other_pool(site, nodes):
+    with stopped(site):
+        for index in nodes:
+            by_hand.copy_store(site.other_pool / f"nodes/{index}/store", member_of(site, index))
+
+
+PROCEDURES = {
+    "restore": partial(restore_snapshot, with_cluster_flags=False),
+    "restore-with-flags": partial(restore_snapshot, with_cluster_flags=True),
+    "force-new-cluster": partial(force_new_cluster, adds_member=False),
+    "force-and-add": partial(force_new_cluster, adds_member=True),
+    "member-remove": remove_members,
+    "other-node": copy_other_node,
+    "other-pool": copy_other_pool,
+}
