@@ -15,7 +15,7 @@ from hsm_pool.common import held_faults
 from hsm_pool.data_directory import pool_files
 from hsm_pool.node.files import damage, unusable
 from hsm_pool.node.process_control import partition_states, process_facts
-from hsm_pool.status import ceremonies, diagnosis, firmware, key_sets, process_failures, redundancy, restores
+from hsm_pool.status import ceremonies, diagnosis, firmware, process_failures, redundancy, restores
 from hsm_pool.status.findings import Finding
 from hsm_pool.status.observations import Files, Observations, PausedProcess
 from hsm_pool.status.partitions import process_state, read_status_rows
@@ -82,7 +82,6 @@ def read_files(connection: Connection) -> Files:
         near_expiry(Path(connection.client_ca_file)),
         min(filter(None, servers), default=None),
         pool_files.recovers_disk(directory),
-        key_sets.find_unseen(connection),
     )
 
 

@@ -14,7 +14,6 @@ from hsm_pool.node.files import table
 from hsm_pool.node.files.damage import Damage
 from hsm_pool.status.findings import Effect
 from hsm_pool.status.firmware import Firmware
-from hsm_pool.status.key_sets import UnseenKeySet
 from hsm_pool.status.redundancy import CONTROLLER_SILENT_SECONDS_MAX, Redundancy
 from hsm_pool.status.rows import PartitionStatus, serving_indexes
 from mhsm.backup.v1.backup_pb2 import Restore
@@ -39,7 +38,6 @@ class Files:
     """Like ``server_expiry``, it is set only if that date is near or past."""
     server_expiry: date | None = None
     recovers_disk: bool = False
-    unseen_key_sets: Sequence[UnseenKeySet] = ()
 
     def node_of(self, file: Damage) -> int | None:
         """Return None for a file that the nodes share, or that belongs to a nested pool."""

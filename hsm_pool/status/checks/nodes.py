@@ -107,13 +107,6 @@ def damaged_files(observed: Observations) -> Iterator[Finding]:
         yield Finding(Code.FILE_DAMAGED, damage.describe(files), effect, node, steps)
 
 
-def unseen_key_sets(observed: Observations) -> Iterator[Finding]:
-    for file, is_for_tokens in observed.files.unseen_key_sets:
-        message = f"{file} was created or replaced after the pool started, so the partitions cannot read it"
-        effect = Effect.SIGN_IN_FAILS if is_for_tokens else Effect.SOME_CALLS_FAIL
-        yield Finding(Code.FILE_DAMAGED, message, effect, None, repairs.restart(observed, "restart the pool"))
-
-
 def _reader_is_down(observed: Observations, file: damage.Damage) -> bool:
     """A running process has already read its files, but one that has exited cannot start without them."""
     if file.directory != observed.files.directory:
@@ -344,7 +337,6 @@ CHECKS: Final = (
     paused_processes,
     controller,
     damaged_files,
-    unseen_key_sets,
     failing_processes,
     unreachable_partitions,
     unreachable_ports,
