@@ -17,6 +17,7 @@ from hsm_pool.cli.common.exit_codes import UNREACHABLE
 from hsm_pool.client.connection import load_connection
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import KeyNotFound, KeyNotUsable, MHSMError
+from hsm_pool.node.process_control.process_facts import supervisor_process_id
 from hsm_pool.node.provisioning import ports
 from mhsm.keys.v1 import keys_pb2
 from tests.support.operated_machines import ALL, OperatedMachines, creation_commands
@@ -46,7 +47,7 @@ class LoopbackMachines(OperatedMachines):
         return self
 
     def __exit__(self, *_):
-        self.power_off(*self.running)
+        self.power_off(*[index for index in ALL if supervisor_process_id(self.directory(index))])
 
     def create(self, *options):
         for line in creation(*options):
@@ -156,7 +157,7 @@ class LoopbackMachines(OperatedMachines):
             client.create_key("new", key_type="EC", curve="P-256")
             client.update_key("keys/revoked", key_attributes=keys_pb2.KeyAttributes(enabled=False))
         before()
-        self.power_off(*self.running)
+        self.power_off(*[index for index in ALL if supervisor_process_id(self.directory(index))])
 
     @contextmanager
     def checking_writes(self):

@@ -131,13 +131,17 @@ def test_released_and_upgraded_nodes_accept_each_others_disks(program_of, tmp_pa
         start(released, tmp_path, "PROVISIONED")
         released.commands(*(f"{line} {OPERATOR}" for line in ACTIVATION), home=tmp_path)
 
+        def await_tolerance():
+            until(lambda: json.loads(machines.status("--json").stdout)["failure_tolerance"] == 1, 90, "all")
+
         def start_machines(indexes, upgraded):
             machines.running.update(indexes)
             for index in indexes:
                 program = CURRENT if index in upgraded else released
                 program.commands(f"mhsm up {MACHINES[index]}", home=tmp_path)
-            until(lambda: json.loads(machines.status("--json").stdout)["failure_tolerance"] == 1, 90, "all")
+            await_tolerance()
 
+        await_tolerance()  # until then, only one partition may have the keys
         for index, upgraded in ((0, {0}), (1, {0, 1}), (2, {0, 1, 2}), (0, {1, 2})):
             machines.run(f"mhsm down {MACHINES[index]}")
             with machines.client() as client:

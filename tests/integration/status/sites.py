@@ -33,7 +33,7 @@ class ThreeMachines(LoopbackMachines):
 
     def __exit__(self, *_):
         with self.cleanup:
-            self.power_off(*[index for index in ALL if supervisor_process_id(self.directory(index))])
+            super().__exit__()
 
     def prepare(self):
         """Create an active pool with one key, and switch it off."""
