@@ -4,8 +4,8 @@ Such an approval is called an admission. The node agent learns of it by long-pol
 accepts no other instructions from them. The agent saves an admission to disk before acting on it, so that it
 can finish the replacement even after kill -9.
 
-The old data directories are renamed and kept for diagnosis. Only those from the two most recent replacements
-are retained, and the newest ones whose etcd member still has its log.
+The old data directories are moved aside and kept for diagnosis. Only those from the two most recent
+replacements are retained, and the newest ones whose etcd member still has its log.
 """
 
 from __future__ import annotations
@@ -30,6 +30,7 @@ from hsm_pool.errors import FirmwareRefused
 from hsm_pool.node.etcd import store_disk
 from hsm_pool.node.etcd.disk_rule import Membership
 from hsm_pool.node.etcd.member_log import MemberLog
+from hsm_pool.node.node_agent import moving_aside
 from hsm_pool.node.node_agent.exit_notice import incarnation, read_incarnation
 from hsm_pool.node.process_control import ownership
 from hsm_pool.node.process_control.ownership import NodeUsers
@@ -91,8 +92,13 @@ def data_directories(settings: NodeSettings) -> list[Path]:
     return directories
 
 
+def renamed_paths(settings: NodeSettings) -> list[Path]:
+    """Return what a replacement renames or overwrites in the node's directory."""
+    return [*data_directories(settings), Path(settings.data_directory) / _FILE]
+
+
 def apply(settings: NodeSettings, admission: Admission, users: NodeUsers | None = None) -> None:
-    """Rename the node's data directories and create empty ones in their place.
+    """Move the node's data directories aside, and leave empty ones in their place.
 
     The partition and the etcd member must be stopped. It is safe to call this again after an interruption.
 
@@ -103,9 +109,7 @@ def apply(settings: NodeSettings, admission: Admission, users: NodeUsers | None 
     incarnation_file = Path(settings.incarnation_file)
     directories = data_directories(settings)
     for directory in directories:
-        aside = _replaced_path(directory, admission)
-        if directory.exists() and not aside.exists():
-            directory.rename(aside)
+        moving_aside.move(directory, _replaced_path(directory, admission), users)
         directory.mkdir(mode=0o700, exist_ok=True)
         if users:
             ownership.claim_directory(directory, users)

@@ -7,7 +7,6 @@ undone. The agent therefore checks beforehand everything that its part of a repl
 from __future__ import annotations
 
 import os
-import re
 import shutil
 import time
 from collections.abc import Collection, Iterator, Sequence
@@ -21,7 +20,7 @@ from hsm_pool.common.process import process_environment
 from hsm_pool.common.settings import NodeSettings, PartitionSettings
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.etcd import database_size
-from hsm_pool.node.node_agent import file_attributes, identity_check, partition_admission
+from hsm_pool.node.node_agent import identity_check, moving_aside, partition_admission
 from hsm_pool.node.process_control import processes
 from hsm_pool.partition.sandbox.confinement import HeldFiles
 
@@ -29,15 +28,13 @@ _MIB: Final = 1024 * 1024
 _PARTITION_MIB: Final = 16
 """For the new partition's state, and the records that it adds to the audit log."""
 _LOG_MIB: Final = 128
-"""A new etcd member preallocates two log segments of 64 MB."""
+"""An etcd member preallocates two log segments of 64 MB."""
 _NEIGHBOR_MIB: Final = 80
 """Another node on the same disk must still be able to begin a log segment, and to write its audit log."""
 _INODES: Final = 100
 """A replacement creates about 20 files, and the other nodes on the disk must be able to create some too."""
 _QUERY_SECONDS: Final = 20.0 * process_environment.timeout_factor()
 _QUERY_INTERVAL_SECONDS: Final = 15.0
-_MOUNT_POINT_FIELD: Final = 4
-_ESCAPED_BYTE: Final = re.compile(rb"\\([0-7]{3})")
 
 
 def required_mebibytes(database_bytes: int | None, neighbors: int) -> int:
@@ -45,7 +42,9 @@ def required_mebibytes(database_bytes: int | None, neighbors: int) -> int:
     if database_bytes is None:
         return _PARTITION_MIB
     database = -(-database_bytes // _MIB)
-    return _PARTITION_MIB + _LOG_MIB + database + neighbors * _NEIGHBOR_MIB
+    new_member = _LOG_MIB + 2 * database  # one that replays the leader's log has the data in its own log too
+    old_member = _LOG_MIB + database  # moving its files may copy them
+    return _PARTITION_MIB + new_member + old_member + neighbors * _NEIGHBOR_MIB
 
 
 def identity_files(settings: NodeSettings, partition: PartitionSettings) -> list[str]:
@@ -145,27 +144,29 @@ class ObstacleCheck:
             yield Obstacle(ObstacleKind.AGENT_OUTDATED, message)
         if not os.access(self._node, os.W_OK | os.X_OK):
             yield Obstacle(ObstacleKind.NOT_WRITABLE, f"the node agent cannot write in {self._name}")
-        mount_points = _mount_points()
-        for directory in partition_admission.data_directories(self._settings):
-            if os.fsencode(directory.parent.resolve() / directory.name) in mount_points:
-                message = f"{self._name}/{directory.name} is a mount point, so it cannot be moved aside"
-                yield Obstacle(ObstacleKind.MOUNT_POINT, message)
-            if file_attributes.is_protected(directory):
-                message = f"{self._name}/{directory.name} is immutable or append-only (see lsattr -d)"
+        for path in partition_admission.renamed_paths(self._settings):
+            try:
+                moving_aside.check_permission(path)
+            except OSError as error:
+                message = f"the node agent cannot rename {self._name}/{path.name}: {error.strerror}"
                 yield Obstacle(ObstacleKind.NOT_WRITABLE, message)
-        database_bytes = self._database_bytes if self._settings.store_member else None
-        required = required_mebibytes(database_bytes, self._count_neighbors())
-        if shutil.disk_usage(self._node).free < required * _MIB:
-            yield Obstacle(
-                ObstacleKind.NO_SPACE, f"the disk of {self._name} has less than {required} MiB free"
-            )
-        disk = os.statvfs(self._node)
-        if disk.f_files and disk.f_favail < _INODES:  # a file system without a limit reports none
-            message = f"the disk of {self._name} has fewer than {_INODES} free inodes"
-            yield Obstacle(ObstacleKind.NO_SPACE, message)
+        yield from self._shortages(self._node, self._name)
+        if member := self._settings.store_member:
+            with suppress(FileNotFoundError):  # it may be a volume of its own, or missing
+                yield from self._shortages(Path(member.data_directory), f"{self._name}/store")
         if self._identity_check_failed:  # last, because another obstacle may be its cause
             message = f"the node agent's check of the keys and certificates in {self._name} did not finish"
             yield Obstacle(ObstacleKind.CHECK_FAILED, message)
+
+    def _shortages(self, directory: Path, name: str) -> Iterator[Obstacle]:
+        database_bytes = self._database_bytes if self._settings.store_member else None
+        required = required_mebibytes(database_bytes, self._count_neighbors(directory))
+        if shutil.disk_usage(directory).free < required * _MIB:
+            yield Obstacle(ObstacleKind.NO_SPACE, f"the disk of {name} has less than {required} MiB free")
+        disk = os.statvfs(directory)
+        # Without a limit, btrfs reports a total of 0, and CephFS a free count of -1.
+        if disk.f_files and 0 <= disk.f_favail < _INODES:
+            yield Obstacle(ObstacleKind.NO_SPACE, f"the disk of {name} has fewer than {_INODES} free inodes")
 
     def _is_sandbox_outdated(self) -> bool:
         """Landlock denies access to a replaced file, but most of the files do not matter to a replacement."""
@@ -175,8 +176,8 @@ class ObstacleCheck:
             return bool(self._held.replaced())
         return self._held.is_replaced(self._node)
 
-    def _count_neighbors(self) -> int:
-        device = self._node.stat().st_dev
+    def _count_neighbors(self, directory: Path) -> int:
+        device = directory.stat().st_dev
         count = 0
         for index in set(range(PARTITIONS)) - {self._settings.index}:
             with suppress(OSError):  # that node is on another machine
@@ -189,12 +190,3 @@ def _is_missing_or_empty(file: str) -> bool:
         return os.stat(file).st_size == 0  # noqa: PTH116 - pathlib costs more than the check
     except OSError as error:  # the agent cannot enter all directories of its children
         return isinstance(error, FileNotFoundError)
-
-
-def _mount_points() -> set[bytes]:
-    """Unlike os.path.ismount, this also finds a bind mount from the same file system; see proc(5)."""
-    lines = []
-    with suppress(OSError):  # some sandboxes lack the file
-        lines = Path("/proc/self/mountinfo").read_bytes().splitlines()
-    fields = (line.split(b" ")[_MOUNT_POINT_FIELD] for line in lines)
-    return {_ESCAPED_BYTE.sub(lambda match: bytes([int(match[1], 8)]), field) for field in fields}

@@ -12,12 +12,8 @@ from hsm_pool.status.observations import Observations
 
 _REMEDIES: Final[dict[str, tuple[str, Manual]]] = {
     ObstacleKind.NO_SPACE: ("free space on that disk, or enlarge it", Manual.SPACE),
-    ObstacleKind.MOUNT_POINT: (
-        "stop the node, and move the volume's files to an ordinary directory of the same name",
-        Manual.FILES,
-    ),
     ObstacleKind.NOT_WRITABLE: (
-        "make that directory writable (chmod, or chattr -i -a); its file system may have become read-only",
+        "make it and the node's directory writable (chmod, or chattr -i -a); the disk may be read-only",
         Manual.FILES,
     ),
     ObstacleKind.FILE_MISSING: (

@@ -4,23 +4,27 @@ from __future__ import annotations
 
 import itertools
 import os
+import shutil
 import signal
 import sys
 import tempfile
 import traceback
+from contextlib import ExitStack, closing, contextmanager, nullcontext
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from hsm_pool.common.settings import FirmwareSettings
+from hsm_pool.node.etcd.member_log import MemberLog
 from hsm_pool.node.forking import process_setup
 from hsm_pool.node.node_agent import partition_admission as admission
 from hsm_pool.node.node_agent.partition_admission import Admission
 from hsm_pool.node.process_control import ownership, users
 from hsm_pool.partition.firmware.slots import Slots
 from tests.support import member_logs
-from tests.support.kernel import needs_root
+from tests.support.file_systems import in_lower_layer, mounted
+from tests.support.kernel import needs_mounts, needs_root
 from tests.unit.node.node_agent.node_directory import node
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
@@ -44,6 +48,22 @@ def create_node(directory):
     slots.activate(1, b"before")
     slots.confirm(1)
     return settings
+
+
+@contextmanager
+def on_volumes(directory):
+    with ExitStack() as stack:
+        for name in ("partition", "store"):
+            content = (directory / name).rename(directory / "content")
+            (directory / name).mkdir()
+            stack.enter_context(mounted(directory / name, "tmpfs", "mode=700"))
+            shutil.copytree(content, directory / name, dirs_exist_ok=True)
+            shutil.rmtree(content)
+        yield
+
+
+def contents(directory):
+    return {path.relative_to(directory): path.read_bytes() for path in directory.rglob("*") if path.is_file()}
 
 
 def start_machine(directory, *, as_root):
@@ -80,13 +100,25 @@ def run_agent(settings, *, as_root, killed_at=None):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("machine_restarts", [False, True])
-@pytest.mark.parametrize("as_root", [False, pytest.param(True, marks=needs_root)])
-def test_the_next_agent_finishes_the_replacement(as_root, machine_restarts):
+@pytest.mark.parametrize("machine_restarts", [False, pytest.param(True, marks=pytest.mark.full)])
+@pytest.mark.parametrize(
+    ("place", "as_root"),
+    [
+        (nullcontext, False),
+        pytest.param(nullcontext, True, marks=needs_root),
+        pytest.param(in_lower_layer, False, marks=[needs_mounts, pytest.mark.full]),
+        pytest.param(in_lower_layer, True, marks=needs_mounts),
+        pytest.param(on_volumes, False, marks=[needs_mounts, pytest.mark.full]),
+        pytest.param(on_volumes, True, marks=needs_mounts),
+    ],
+)
+def test_the_next_agent_finishes_the_replacement(place, as_root, machine_restarts):
     for step in itertools.count():
-        with tempfile.TemporaryDirectory() as name:  # other users cannot enter tmp_path
+        with tempfile.TemporaryDirectory() as name, ExitStack() as stack:  # other users cannot enter tmp_path
             directory = Path(name)
             settings = create_node(directory)
+            old = {kind: contents(directory / kind) for kind in ("partition", "store")}
+            stack.enter_context(place(directory))
             start_machine(directory, as_root=as_root)
             was_killed = run_agent(settings, as_root=as_root, killed_at=step)
             if machine_restarts:
@@ -100,8 +132,13 @@ def test_the_next_agent_finishes_the_replacement(as_root, machine_restarts):
             assert not list((directory / "store").iterdir())
             for kind in ("partition", "store"):
                 assert not (directory / kind / "left-behind").exists()
-                assert (directory / f"{kind}.replaced-4/left-behind").exists()
+                assert contents(directory / f"{kind}.replaced-4") == old[kind], step
                 assert not (directory / f"{kind}.replaced-2").exists()
+            assert not list(directory.glob("*.partial"))
+            with closing(
+                MemberLog(directory / "store.replaced-4", USERS.store_member if as_root else None)
+            ) as log:
+                assert log.check(None)
             assert not Slots(directory / "firmware").active().confirmed
         if not was_killed:
             break

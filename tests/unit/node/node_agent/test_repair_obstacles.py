@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import fcntl
 import itertools
 import os
 import shutil
-import struct
-import subprocess
 import threading
 from dataclasses import replace
 from types import SimpleNamespace
@@ -23,6 +20,7 @@ from hsm_pool.node.node_agent.condition_watch import ConditionWatch
 from hsm_pool.node.node_agent.repair_obstacles import ObstacleCheck
 from hsm_pool.node.provisioning.layout import NewPool, provision
 from hsm_pool.partition.sandbox.confinement import HeldFiles
+from tests.support.file_systems import mounted, protected
 from tests.support.kernel import needs_mounts
 from tests.support.running_pool import until
 from tests.unit.node.node_agent.node_directory import node
@@ -55,7 +53,7 @@ def test_the_space_covers_the_others_database_and_the_neighbors(
     check = ObstacleCheck(node(directory, 1))
     check.note_database(0)  # the failed member's own file says nothing
     check.query_database()
-    free.free = (144 + database_mib + 80 * neighbors) * MIB
+    free.free = (272 + 3 * database_mib + 80 * neighbors) * MIB
     assert check.find() is None
     free.free -= 1
     assert check.find().kind == ObstacleKind.NO_SPACE
@@ -67,16 +65,13 @@ def test_a_node_without_a_member_needs_little_space(directory, free):
 
 
 @needs_mounts
-@pytest.mark.parametrize(("name", "is_obstacle"), [("store", True), ("partition", True), (".", False)])
-def test_a_bind_mount_cannot_be_moved_aside(directory, free, name, is_obstacle):
+@pytest.mark.parametrize(("size", "is_obstacle"), [("1g", False), ("200m", True)])
+def test_a_store_on_its_own_volume_needs_the_space_there(directory, size, is_obstacle):
     check = ObstacleCheck(node(directory, 1))
-    subprocess.run(["mount", "--bind", directory / name, directory / name], check=True)
-    try:
+    with mounted(directory / "store", "tmpfs", f"size={size}"):
         obstacle = check.find()
-    finally:
-        subprocess.run(["umount", directory / name], check=True)
-    assert (obstacle and obstacle.kind) == (ObstacleKind.MOUNT_POINT if is_obstacle else None)
-    assert check.find() is None
+    full = (ObstacleKind.NO_SPACE, "the disk of nodes/0/store has less than 272 MiB free")
+    assert obstacle == (full if is_obstacle else None)
 
 
 def test_a_deleted_directory_is_named_and_needs_a_new_agent_once_it_is_back(directory, free, tmp_path):
@@ -96,7 +91,8 @@ def test_a_deleted_directory_is_named_and_needs_a_new_agent_once_it_is_back(dire
 
 
 @pytest.mark.parametrize(
-    ("total", "available", "is_obstacle"), [(1000, 100, False), (1000, 99, True), (0, 0, False)]
+    ("total", "available", "is_obstacle"),
+    [(1000, 100, False), (1000, 99, True), (1000, 0, True), (0, 0, False), (5000, -1, False)],
 )
 def test_a_replacement_needs_inodes(directory, free, monkeypatch, total, available, is_obstacle):
     monkeypatch.setattr(os, "statvfs", lambda _: SimpleNamespace(f_files=total, f_favail=available))
@@ -104,20 +100,25 @@ def test_a_replacement_needs_inodes(directory, free, monkeypatch, total, availab
 
 
 @needs_mounts
-@pytest.mark.parametrize("flag", [0x10, 0x20], ids=["immutable", "append-only"])
-def test_a_protected_directory_cannot_be_moved_aside(directory, free, flag):
-    get_flags, set_flags = 0x80086601, 0x40086602  # see ioctl_iflags(2)
+@pytest.mark.parametrize("attribute", ["immutable", "append-only"])
+@pytest.mark.parametrize("name", [".", "store", "partition", "admission.json"])
+def test_a_protected_file_or_directory_is_an_obstacle(directory, free, name, attribute):
     check = ObstacleCheck(node(directory, 1))
-    descriptor = os.open(directory / "store", os.O_RDONLY)
-    before = fcntl.ioctl(descriptor, get_flags, bytes(4))
-    fcntl.ioctl(descriptor, set_flags, struct.pack("I", struct.unpack("I", before)[0] | flag))
-    try:
-        obstacle = check.find()
-    finally:
-        fcntl.ioctl(descriptor, set_flags, before)
-        os.close(descriptor)
-    assert obstacle.message.startswith("nodes/0/store is immutable")
+    (directory / "admission.json").touch()
+    with protected(directory / name, attribute):
+        assert check.find().kind == ObstacleKind.NOT_WRITABLE
     assert check.find() is None
+
+
+def test_the_check_removes_neither_an_empty_directory_nor_a_link(directory, free):
+    check = ObstacleCheck(node(directory, 1))
+    (directory / "admission.json").touch()
+    (directory / "store/left-behind").unlink()
+    (directory / "partition").rename(directory / "elsewhere")
+    (directory / "partition").symlink_to("elsewhere")
+    before = set(directory.rglob("*"))
+    assert check.find() is None
+    assert set(directory.rglob("*")) == before
 
 
 @pytest.mark.slow
