@@ -23,11 +23,17 @@ _LOG_BYTES_MAX = 512 * 1024
 """Enough for a fatal error of etcd, which is followed by the stacks of all goroutines."""
 _GO_CRASH = re.compile(r"(panic|fatal error|SIG[A-Z]{3,4}): ")
 _GO_FRAME = re.compile(r"\t\S{1,300}\.go:\d")
+_PLAIN_NOTICE = re.compile(r"[0-9-]{10} [0-9:.]{8,18} [WNID] \| ")
+"""A record below the error level from the packages of etcd 3.4 that do not log JSON."""
+_USAGE = "Usage:"
+"""The start of the help text that etcd prints after an error in its options."""
 _TEXT_LENGTH_MAX = 300
 _LOGS = 5
 _SERIOUS = frozenset({"error", "critical", "fatal", "panic"})
 _START_FAILED = "cannot start process"
 """The warning in the parent's log for a process that never ran, and so logged nothing itself."""
+_SERVER_STOPS = "server error"
+"""The warning with which etcd stops itself. Whatever it logs afterwards is a consequence."""
 _DETAILS = ("endpoint", "error", "reason", "cause", "kind", "file")
 """Log fields that add detail to an error."""
 PROCESSES = {
@@ -80,16 +86,29 @@ def process_failure(connection: Connection) -> str | None:
     return None
 
 
+def last_errors(connection: Connection) -> dict[tuple[int, str], str]:
+    """Return the last error of each process that keeps exiting, by its node and its key in PROCESSES."""
+    return {
+        (entry.index, name): _last_error_of_any_start(
+            Path(entry.log_directory, f"{log.format(index=entry.index)}.log")
+        )
+        for entry in connection.partitions
+        for name, (_, log) in PROCESSES.items()
+        if entry.failures.get(name, 0) >= FAILURES_SHOWN
+    }
+
+
 def _logged_reason(log: Path, parent_log: Path) -> str:
-    if message := next(filter(None, map(last_error, _newest_first(log))), ""):
+    if message := _last_error_of_any_start(log):
         return f"{message} ({log})"
     if message := last_error(parent_log):
         return f"{message} ({parent_log})"
     return f"no reason was logged ({log})"
 
 
-def _newest_first(log: Path) -> list[Path]:
-    return [log, *(log.with_name(f"{log.stem}.{number}.log") for number in range(1, _LOGS))]
+def _last_error_of_any_start(log: Path) -> str:
+    newest_first = [log, *(log.with_name(f"{log.stem}.{number}.log") for number in range(1, _LOGS))]
+    return next(filter(None, map(last_error, newest_first)), "")
 
 
 def last_error(log: Path, begin: int = 0) -> str:
@@ -102,19 +121,23 @@ def last_error(log: Path, begin: int = 0) -> str:
             lines = file.read(_LOG_BYTES_MAX).decode(errors="replace").splitlines()
     except OSError:
         return ""
-    for line in reversed(_without_go_stack(lines)):
+    for line in reversed(_up_to_reason(lines)):
         message = _error_message(line)
         if message:
             return "".join(filter(is_printable, message))[:_TEXT_LENGTH_MAX]
     return ""
 
 
-def _without_go_stack(lines: list[str]) -> list[str]:
-    """Remove a Go program's stack traces, which follow the reason for a crash. Python's precede it.
+def _up_to_reason(lines: list[str]) -> list[str]:
+    """Remove what etcd prints after the reason for its exit, such as stacks. Python's precede the reason.
 
     A panic is removed too if it only repeats a JSON record, which has more detail.
     """
     for index, line in enumerate(lines):
+        if line == _USAGE:
+            return lines[:index]
+        if f'"msg":"{_SERVER_STOPS}"' in line:
+            return lines[: index + 1]
         if crash := _GO_CRASH.match(line):
             earlier = lines[:index]
             if earlier and _error_message(earlier[-1]).startswith(line[crash.end() :]):
@@ -129,10 +152,10 @@ def _error_message(line: str) -> str:
     try:
         event = json.loads(line)
     except (ValueError, RecursionError):
-        return line.strip()
-    if not isinstance(event, dict) or not (
-        event.get("level") in _SERIOUS or event.get("event") == _START_FAILED
-    ):
+        return "" if _PLAIN_NOTICE.match(line) else line.strip()
+    if not isinstance(event, dict):
         return ""
-    details = [str(event[name]) for name in _DETAILS if event.get(name)]
-    return ": ".join([str(event.get("event") or event.get("msg")), *details])
+    name = str(event.get("event") or event.get("msg"))
+    if event.get("level") not in _SERIOUS and name not in {_START_FAILED, _SERVER_STOPS}:
+        return ""
+    return ": ".join([name, *(str(event[field]) for field in _DETAILS if event.get(field))])

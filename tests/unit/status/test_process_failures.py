@@ -9,7 +9,17 @@ from hsm_pool.status.process_failures import last_error
 INFO = '{"level":"info","msg":"starting"}\n'
 PANIC = '{"level":"panic","msg":"failed to recover","error":"no snapshot file"}\n'
 STACK = "\ngoroutine 1 [running]:\nmain.main()\n\tgo.etcd.io/etcd/main.go:28 +0x17\n"
+REMOVED = '{"level":"warn","msg":"server error","error":"the member has been permanently removed"}\n'
+CONSEQUENCES = (
+    '{"level":"warn","msg":"stopped publish because server is stopped","error":"server stopped"}\n'
+    '{"level":"error","msg":"setting up serving from embedded etcd failed.","error":"Server closed"}\n'
+)
+PERMISSION_WARNINGS = {
+    "3.4": '2027-01-05 14:05:38.935420 W | pkg/fileutil: check file permission: directory "store" exist\n',
+    "3.5": '{"level":"warn","msg":"check file permission","error":"directory store exist"}\n',
+}
 LOGS = {
+    "flag provided but not defined: -x": "flag provided but not defined: -x\nUsage:\n\n  etcd [flags]\n",
     "failed to recover: no snapshot file": f"{PANIC}panic: failed to recover\n\tpanic: nil pointer\n{STACK}",
     "panic: invalid page": f"{INFO}panic: invalid page\n{STACK}",
     "panic: unrelated": f"{PANIC}panic: unrelated\n{STACK}",
@@ -25,3 +35,12 @@ def test_the_reason_is_reported_instead_of_a_stack_frame(tmp_path, reason):
     log = tmp_path / "process.log"
     log.write_text(LOGS[reason])
     assert last_error(log) == reason
+
+
+@pytest.mark.parametrize("version", PERMISSION_WARNINGS)
+def test_the_error_with_which_etcd_stops_is_reported_and_never_a_harmless_warning(tmp_path, version):
+    log = tmp_path / "store.log"
+    log.write_text(PERMISSION_WARNINGS[version])
+    assert last_error(log) == ""
+    log.write_text(PERMISSION_WARNINGS[version] + REMOVED + CONSEQUENCES)
+    assert last_error(log) == "server error: the member has been permanently removed"
