@@ -155,7 +155,6 @@ def status(settings: FabricSettings, *, watch: bool, as_json: bool) -> None:
     as an error. If the controller's journal file is damaged, the partitions are still shown, and the exit
     code is 1.
     """
-    from fabric_controller import local_obstacles
     from fabric_controller.controller import running_controller, status_document
     from fabric_controller.observe import initial_snapshot
     from fabric_controller.report import auto_heal_document, damaged_document, suggestions, work_document
@@ -181,9 +180,7 @@ def status(settings: FabricSettings, *, watch: bool, as_json: bool) -> None:
                 document["auto_heal"] = None
                 if journal is not None and settings.auto_heals():
                     is_alive = bool(document["controller"] and document["controller"]["alive"])
-                    document["auto_heal"] = auto_heal_document(
-                        snapshot, work, local_obstacles.read(settings), controller_is_alive=is_alive
-                    )
+                    document["auto_heal"] = auto_heal_document(snapshot, work, controller_is_alive=is_alive)
                 if as_json:
                     click.echo(json.dumps(document))
                 else:

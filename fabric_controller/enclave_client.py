@@ -14,6 +14,7 @@ import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from itertools import compress
 from pathlib import Path
 from typing import Any, Final, Self
 
@@ -124,10 +125,10 @@ class EnclaveClient:
         # Use blocking calls in our own threads rather than gRPC futures. gRPC runs those on a daemon thread,
         # which can be killed at interpreter exit while holding a lock that shutdown needs.
         self._threads = ThreadPoolExecutor(len(self._channels))
-        self._accepts_state = dict.fromkeys(self._channels, False)
-        """Whether each partition accepts the state of automatic healing. Firmware of 1.7 does not."""
-        self._accepts_additions = dict.fromkeys(self._channels, True)
-        """False once a partition has rejected ``goal_halted`` or the state OFF, as firmware of 1.8 does."""
+        self._rejected: dict[int, list[enclave_pb2.GetStatusRequest]] = {
+            index: [] for index in self._channels
+        }
+        """The status requests that each partition's firmware is too old for."""
 
     def __enter__(self) -> Self:
         return self
@@ -156,7 +157,7 @@ class EnclaveClient:
     def _observe(self, auto_heal_state: str | None, goal_halted: bool, index: int) -> Observation:
         deadline = time.monotonic() + CALL_SECONDS
         request = enclave_pb2.GetStatusRequest()
-        if auto_heal_state and self._accepts_state[index]:
+        if auto_heal_state:
             request.healing = enclave_pb2.HealingState.Value(f"HEALING_STATE_{auto_heal_state}")
             request.goal_halted = goal_halted
         try:
@@ -164,25 +165,25 @@ class EnclaveClient:
             healthy = reply.healthy if reply.HasField("healthy") else self._check_health(index, deadline)
             status = self._status(reply, index, healthy=healthy)
         except EnclaveError as error:
-            # It may be restarting with other firmware.
-            self._accepts_state[index] = False
-            self._accepts_additions[index] = True
+            self._rejected[index].clear()  # it may be restarting with other firmware
             return Failure(error.code)
-        self._accepts_state[index] |= bool(status.conditions)
         return status
 
     def _get_status(self, request: enclave_pb2.GetStatusRequest, index: int, deadline: float) -> Any:
+        """Firmware of 1.8 rejects ``goal_halted`` and the state OFF, and that of 1.7 rejects any state."""
+        poll = self._stubs[index].GetStatus
         older = enclave_pb2.GetStatusRequest()
         if request.healing != enclave_pb2.HEALING_STATE_OFF:
             older.healing = request.healing
-        if request != older and self._accepts_additions[index]:
-            try:
-                return _reply(self._stubs[index].GetStatus, request, CALL_SECONDS)
-            except EnclaveError as error:
-                if error.code != grpc.StatusCode.INVALID_ARGUMENT.name:
-                    raise
-            self._accepts_additions[index] = False
-        return _reply(self._stubs[index].GetStatus, older, deadline - time.monotonic())
+        for attempt in (request, older):
+            if attempt.ByteSize() and attempt not in self._rejected[index]:
+                try:
+                    return _reply(poll, attempt, deadline - time.monotonic())
+                except EnclaveError as error:
+                    if error.code != grpc.StatusCode.INVALID_ARGUMENT.name:
+                        raise
+                self._rejected[index].append(attempt)
+        return _reply(poll, enclave_pb2.GetStatusRequest(), deadline - time.monotonic())
 
     def _check_health(self, index: int, deadline: float) -> bool:
         """Return whether a partition passes a gRPC health check.
@@ -257,7 +258,7 @@ class EnclaveClient:
         if reply.firmware_version > FIRMWARE_VERSION_MAX:
             raise EnclaveError(REPLY_REFUSED)
         state = _state(reply.state)
-        peers = (peer for peer in self._stubs if peer != index)
+        peers = [peer for peer in self._stubs if peer != index]
         numbers = zip(peers, (reply.first_peer_condition, reply.second_peer_condition), strict=False)
         return Status(
             state=State.REPLACED if reply.replaced and state is State.DRAINED else state,
@@ -272,6 +273,7 @@ class EnclaveClient:
             firmware_failure=_FIRMWARE_FAILURES.get(reply.firmware_failure),
             conditions={peer: _CONDITIONS[number] for peer, number in numbers if number in _CONDITIONS},
             has_invalid_policy=reply.firmware_failure == enclave_pb2.FIRMWARE_FAILURE_INVALID_POLICY,
+            blocked_nodes=frozenset(compress(peers, (reply.first_peer_blocked, reply.second_peer_blocked))),
         )
 
 

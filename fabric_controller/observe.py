@@ -79,6 +79,8 @@ class Status:
     conditions: Mapping[int, Condition] = field(default_factory=dict)
     """By index, the other nodes whose agents have recently reported to this partition."""
     has_invalid_policy: bool = False
+    blocked_nodes: frozenset[int] = frozenset()
+    """The other nodes whose agents could not finish a replacement."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,6 +162,11 @@ class PoolSnapshot:
     def condition(self, index: int) -> Condition | None:
         """Return the worst reported condition of a node, or None if it is unknown."""
         return min(self.reports_on(index), key=list(Condition).index, default=None)
+
+    def is_blocked(self, index: int) -> bool:
+        """Return whether a node's agent has reported that it could not finish a replacement."""
+        statuses = (view.status for view in self.partitions if view.status and view.responding)
+        return any(index in status.blocked_nodes for status in statuses)
 
     @property
     def serving_count(self) -> int:

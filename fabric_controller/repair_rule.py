@@ -1,8 +1,8 @@
 """Decides whether the controller replaces a node by itself (``--auto-heal``). Does no I/O.
 
 There is one rule: replace a node whose own data is lost or damaged, or whose partition or etcd member hangs,
-if that node's agent is alive and both other nodes are healthy. The agent finds the cause, and a partition
-passes on only a recent report, so a reported cause also shows that the agent is alive.
+if that node's agent is alive and able to finish, and both other nodes are healthy. The agent finds the cause,
+and a partition passes on only a recent report, so a reported cause also shows that the agent is alive.
 
 :mod:`fabric_controller.planner` carries the repair out, and applies the rule again before each step until the
 replacement has been admitted.
@@ -65,7 +65,8 @@ def assess(snapshot: PoolSnapshot, work: Work) -> Verdict:
         return Verdict(Healing.OTHER_WORK, f"an operator's restart, patch or replacement {progress}")
     unhealthy = [view for view in snapshot.partitions if not is_healthy(snapshot, view)]
     if not unhealthy:
-        return Verdict(Healing.READY, "no node needs a repair")
+        blocked = [view.index for view in snapshot.partitions if snapshot.is_blocked(view.index)]
+        return _blocked(blocked[0]) if blocked else Verdict(Healing.READY, "no node needs a repair")
     view = unhealthy[0]
     if view.state_name in {State.DRAINED, State.REPLACED} and snapshot.serving_count:
         return Verdict(Healing.DRAINED, f"partition {view.index} is drained")
@@ -97,6 +98,8 @@ def obstacle(snapshot: PoolSnapshot, view: PartitionView, work: Work) -> Verdict
 
 def _obstacle_on_node(snapshot: PoolSnapshot, view: PartitionView) -> Verdict | None:
     node = view.index
+    if snapshot.is_blocked(node):
+        return _blocked(node)
     condition = snapshot.condition(node)
     is_unconfirmed = view.status is not None and view.status.firmware_confirmed is False
     if condition is Condition.NEEDS_OPERATOR or (condition is Condition.PARTITION_HUNG and is_unconfirmed):
@@ -109,6 +112,11 @@ def _obstacle_on_node(snapshot: PoolSnapshot, view: PartitionView) -> Verdict | 
     if not CURABLE.issuperset(reports):
         return Verdict(Healing.NOT_CURABLE, f"nothing shows that a replacement would repair node {node}")
     return None
+
+
+def _blocked(node: int) -> Verdict:
+    reason = f"the agent of node {node} could not finish a replacement; mhsm status has the cause"
+    return Verdict(Healing.NEEDS_OPERATOR, reason)
 
 
 def reason_to_halt(repair: Replacement, work: Work, now_ms: int) -> str:

@@ -5,7 +5,7 @@ This module does no I/O.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from fabric_controller import canary, repair_rule
@@ -106,16 +106,10 @@ def work_document(snapshot: PoolSnapshot, work: Work, now_ms: int) -> dict[str, 
     }
 
 
-def auto_heal_document(
-    snapshot: PoolSnapshot, work: Work, obstacles: Mapping[int, str], *, controller_is_alive: bool
-) -> dict[str, str]:
-    """``obstacles`` is the result of :func:`fabric_controller.local_obstacles.read`."""
+def auto_heal_document(snapshot: PoolSnapshot, work: Work, *, controller_is_alive: bool) -> dict[str, str]:
     verdict = repair_rule.assess(snapshot, work)
     if not controller_is_alive:
         verdict = Verdict(Healing.CONTROLLER_SILENT, "the controller is not running or is hung")
-    elif obstacles and verdict.state in {Healing.READY, Healing.NEEDS_OPERATOR}:
-        reasons = (f"node {node} cannot be replaced: {message}" for node, message in obstacles.items())
-        verdict = Verdict(Healing.NEEDS_OPERATOR, "; ".join(reasons))
     return {"state": verdict.state, "reason": verdict.reason}
 
 

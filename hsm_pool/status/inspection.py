@@ -12,6 +12,7 @@ from hsm_pool.client import real_clock, region_pair
 from hsm_pool.client.connection import Connection
 from hsm_pool.client.pool import Pool
 from hsm_pool.common import held_faults
+from hsm_pool.common.health.node_condition import CONTROLLER_SILENT_SECONDS_MAX
 from hsm_pool.data_directory import pool_files
 from hsm_pool.node.files import damage, unusable
 from hsm_pool.node.process_control import partition_states, process_facts
@@ -41,14 +42,16 @@ def inspect(pool: Pool, connection: Connection, files: Files | None = None) -> R
     files = files or read_files(connection)
     annotate_activation(rows, in_progress, recovers_disk=files.recovers_disk)
     controller = connection.fabric_controller.get("process_id")
+    file_age = controller_silent_seconds(connection)
     observed = Observations(
         rows,
         hosts=[entry.endpoint.rpartition(":")[0] for entry in connection.partitions],
         health=health,
         paused=list(paused_processes(connection)),
         cloud_failures=process_failures.cloud_failures(connection, process_failures.FAILURES_SHOWN),
-        controller_silent_seconds=controller_silent_seconds(connection),
+        last_errors=process_failures.last_errors(connection),
         controller_runs=process_state(controller) == "running",
+        controller_works=file_age is not None and file_age <= CONTROLLER_SILENT_SECONDS_MAX,
         startup_message=""
         if any(row.responds for row in rows)
         else process_facts.startup_message(connection),

@@ -14,7 +14,7 @@ from hsm_pool.node.files import table
 from hsm_pool.node.files.damage import Damage
 from hsm_pool.status.findings import Effect
 from hsm_pool.status.firmware import Firmware
-from hsm_pool.status.redundancy import CONTROLLER_SILENT_SECONDS_MAX, Redundancy
+from hsm_pool.status.redundancy import Redundancy
 from hsm_pool.status.rows import PartitionStatus, serving_indexes
 from mhsm.backup.v1.backup_pb2 import Restore
 from mhsm.security_domain.v1.security_domain_pb2 import Ceremony
@@ -53,10 +53,12 @@ class Observations:
     paused: Sequence[PausedProcess] = ()
     """Only those on this machine."""
     cloud_failures: Mapping[str, str] = field(default_factory=dict)
-    controller_silent_seconds: int | None = None
-    """The age of the controller's status file, if it is on this machine."""
+    last_errors: Mapping[tuple[int, str], str] = field(default_factory=dict)
+    """What the processes on this machine that keep exiting have logged, by node and key of ``failures``."""
     controller_runs: bool = False
     """Whether it runs on this machine, and is not paused."""
+    controller_works: bool = False
+    """Whether it has recently written its status file. That only selects the remedy for its silence."""
     startup_message: str = ""
     ceremonies: Mapping[int, Ceremony] = field(default_factory=dict)
     sees_ceremonies: bool = True
@@ -73,10 +75,6 @@ class Observations:
     @property
     def is_one_machine(self) -> bool:
         return len(set(self.hosts)) == 1
-
-    @property
-    def controller_is_silent(self) -> bool:
-        return (self.controller_silent_seconds or 0) > CONTROLLER_SILENT_SECONDS_MAX
 
     @property
     def serving(self) -> list[int]:

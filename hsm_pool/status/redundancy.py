@@ -12,7 +12,7 @@ from hsm_pool.client import calls
 from hsm_pool.client.connection import Connection
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.health.member_health import MemberHealth
-from hsm_pool.common.health.node_condition import NodeCondition, Obstacle
+from hsm_pool.common.health.node_condition import CONTROLLER_SILENT_SECONDS_MAX, NodeCondition, Obstacle
 from hsm_pool.common.network.probes import ConnectionFault
 from hsm_pool.errors import MHSMError
 from hsm_pool.status import reachability, waiting_member
@@ -21,8 +21,6 @@ from hsm_pool.status.rows import PartitionStatus, serving_indexes
 from mhsm.enclave.v1 import enclave_pb2
 from mhsm.pool.v1.pool_pb2 import GetPartitionStatusRequest, HealthReport
 
-CONTROLLER_SILENT_SECONDS_MAX: Final = 20
-"""A working fabric controller polls each partition and rewrites its status file at least every 13 s."""
 _MEMBER_PROBLEMS: Final = {
     MemberHealth.NO_QUORUM: "responds, but is not in sync with a quorum",
     MemberHealth.UNREACHABLE: "does not respond",
@@ -40,7 +38,8 @@ HEALING_STATES: Final = {
     "NO_REPORT": f"{_NO_REPAIR} the node's agent has not reported a cause: its machine may be off, "
     "or a hang may be less than a minute old",
     "NOT_CURABLE": f"{_NO_REPAIR} nothing shows yet that a replacement would help",
-    "NEEDS_OPERATOR": f"{_NO_REPAIR} of signs of tampering, a rollback or faulty firmware",
+    "NEEDS_OPERATOR": f"{_NO_REPAIR} a node could not finish it, "
+    "or shows signs of tampering, a rollback or faulty firmware",
     "CONTROLLER_SILENT": f"{_NO_REPAIR} the controller is stopped or hung",
 }
 """The text for each mhsm.enclave.v1.HealingState."""
@@ -86,19 +85,13 @@ class Redundancy:
     goal_halted: bool = False
     """Whether an operator's goal has halted while automatic healing is on."""
     lost_audit_logs: Collection[int] = ()
-    controller_unheard_seconds: int = 0
-    """How long ago the controller last reached any of the partitions that have reported."""
 
     def lines(self) -> Iterator[str]:
         if self.summary:
             yield f"failure tolerance: {self.summary}"
             states = (f"{each.index} {each.health.lower().replace('_', ' ')}" for each in self.store_members)
             yield f"etcd members: {', '.join(states)}"
-        unblocked = [each for node, each in self.node_conditions.items() if node not in self.repair_obstacles]
-        is_suspect = NodeCondition.NEEDS_OPERATOR in unblocked
-        if self.auto_heal == "NEEDS_OPERATOR" and self.repair_obstacles and not is_suspect:
-            yield f"automatic healing: {_NO_REPAIR} a node's agent could not finish it"
-        elif self.auto_heal:
+        if self.auto_heal:
             yield f"automatic healing: {HEALING_STATES[self.auto_heal]}"
 
     def to_document(self) -> dict[str, Any]:
@@ -154,32 +147,33 @@ def assess(connection: Connection, rows: list[PartitionStatus], reports: _Report
         for report in reports.values()
         for each in report.repair_obstacles
     }
-    auto_heal = _auto_heal_state(reports)
-    if auto_heal == "READY" and obstacles:  # a partition does not know those of its own node
-        auto_heal = "NEEDS_OPERATOR"
     return Redundancy(
         tolerance,
         summary,
         members,
         problems,
         is_external,
-        auto_heal=auto_heal,
+        auto_heal=_auto_heal_state(reports),
         node_conditions=conditions,
         repair_obstacles=dict(sorted(obstacles.items())),
         stranded_members={node for report in reports.values() for node in report.stranded_members},
         goal_halted=any(report.goal_halted for report in reports.values()),
         lost_audit_logs={index for index, report in reports.items() if report.audit_log_lost},
-        controller_unheard_seconds=min(
-            (each.controller_silent_seconds for each in reports.values()), default=0
-        ),
     )
 
 
 def _auto_heal_state(reports: _Reports) -> str | None:
     """Return what the controller said last. It may have lost contact with some partitions."""
     names = {enclave_pb2.HealingState.Value(f"HEALING_STATE_{name}"): name for name in HEALING_STATES}
-    by_age = sorted(reports.values(), key=lambda report: report.controller_silent_seconds)
-    return next((names[report.healing] for report in by_age if report.healing in names), None)
+
+    def rank(report: HealthReport) -> tuple[bool, bool, int]:
+        seconds = report.controller_silent_seconds
+        # Firmware of 1.9 tells the controller of no obstacle, and reports NEEDS_OPERATOR instead of READY.
+        is_ready = report.healing == enclave_pb2.HEALING_STATE_READY
+        return seconds > CONTROLLER_SILENT_SECONDS_MAX, is_ready, seconds
+
+    ranked = sorted(reports.values(), key=rank)
+    return next((names[report.healing] for report in ranked if report.healing in names), None)
 
 
 def _members(connection: Connection, reports: _Reports) -> list[StoreMember]:
@@ -267,8 +261,7 @@ def _process_problems(connection: Connection, reports: _Reports) -> Iterator[Pro
         if report.supervisor_paused:
             yield Problem("supervisor", index, f"partition {index}: its supervisor is paused")
         seconds = report.controller_silent_seconds
-        # On one machine, the controller's status file shows the same.
-        if seconds > CONTROLLER_SILENT_SECONDS_MAX and not is_one_machine(connection):
+        if seconds > CONTROLLER_SILENT_SECONDS_MAX:
             yield Problem(
                 "fabric_controller",
                 index,

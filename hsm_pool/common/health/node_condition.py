@@ -6,6 +6,8 @@ from enum import IntEnum, StrEnum
 from typing import Final, NamedTuple
 
 OBSTACLE_LENGTH_MAX: Final = 300
+CONTROLLER_SILENT_SECONDS_MAX: Final = 20
+"""A working fabric controller polls each partition and rewrites its status file at least every 13 s."""
 
 
 class NodeCondition(IntEnum):
@@ -40,7 +42,6 @@ class LocalState(IntEnum):
 
 class ObstacleKind(StrEnum):
     NO_SPACE = "NO_SPACE"
-    MOUNT_POINT = "MOUNT_POINT"
     NOT_WRITABLE = "NOT_WRITABLE"
     FILE_MISSING = "FILE_MISSING"
     AGENT_OUTDATED = "AGENT_OUTDATED"
@@ -48,10 +49,10 @@ class ObstacleKind(StrEnum):
 
 
 class Obstacle(NamedTuple):
-    """Why a node's agent could not finish a replacement. It never reaches the fabric controller."""
+    """Why a node's agent could not finish a replacement. The controller learns only that it exists."""
 
     kind: str
-    """An ObstacleKind, unless the agent is of a later release."""
+    """An ObstacleKind, unless the agent is of another release."""
     message: str
 
 

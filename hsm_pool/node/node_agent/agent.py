@@ -18,7 +18,6 @@ from pathlib import Path
 
 from hsm_pool.common import logs
 from hsm_pool.common.files.atomic_write import write_atomically
-from hsm_pool.common.health.node_condition import Obstacle
 from hsm_pool.common.held_faults import must_stay_dead
 from hsm_pool.common.process import interpreter, process_environment
 from hsm_pool.common.settings import REST_SOCKET, NodeSettings, StoreMemberSettings
@@ -166,7 +165,6 @@ def run(
     query = partial(query_membership, settings.store_member, other_members, member_runs_as)
     obstacles = ObstacleCheck(settings, needed_files, held, other_members, member_runs_as)
     conditions = ConditionWatch(settings, own_endpoint, disk, obstacles)
-    reported_obstacle = None
     watch = AdmissionWatch(
         settings,
         admitted.number,
@@ -212,10 +210,8 @@ def run(
                     child.start()
                 else:
                     _start_store(settings, child, disk, users)
-            obstacle = conditions.current().obstacle
-            if changed or obstacle != reported_obstacle:
-                reported_obstacle = obstacle
-                _report(settings, partition, member, disk, obstacle)
+            if changed:
+                _report(settings, partition, member, disk)
                 conditions.update(partition, member)
             longest = _JOINING_SECONDS if disk.creating_log else _LOOP_SECONDS
             selector.select(next_wait_seconds(children, restart.wait_seconds(partition, longest)))
@@ -331,9 +327,7 @@ def _prepare_partition(settings: NodeSettings, users: NodeUsers | None) -> None:
     ownership.create_if_missing(node_directory(settings), 0o2770 if users else 0o700, user)
 
 
-def _report(
-    settings: NodeSettings, partition: Child, member: Child | None, disk: StoreDisk, obstacle: Obstacle | None
-) -> None:
+def _report(settings: NodeSettings, partition: Child, member: Child | None, disk: StoreDisk) -> None:
     event = {
         "event": "processes",
         "index": settings.index,
@@ -347,6 +341,5 @@ def _report(
             "store_member": member.failures if member else 0,
         },
         "store_disk_lost": disk.current.is_lost,
-        "repair_obstacle": obstacle.message if obstacle else "",
     }
     print(json.dumps(event), flush=True)

@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from hsm_pool.common import logs
-from hsm_pool.common.health.node_condition import OBSTACLE_LENGTH_MAX
 from hsm_pool.node.process_control.processes import Child
 
 _LINE_BYTES_MAX = 64 * 1024
@@ -24,7 +23,6 @@ class AgentReport(NamedTuple):
     hardening: list[str]
     failures: dict[str, int]
     store_disk_lost: bool
-    repair_obstacle: str = ""
 
 
 _EMPTY_REPORT: Final = AgentReport({}, [], {}, store_disk_lost=False)
@@ -58,8 +56,7 @@ def parse_agent_report(line: bytes) -> AgentReport:
             raise ValueError(f"failures.{name} must be a non-negative 32-bit integer")
         found[name], failures[name] = process_id, count
     measures = [str(measure)[:_TEXT_LENGTH_MAX] for measure in hardening]
-    obstacle = str(event.get("repair_obstacle", ""))[:OBSTACLE_LENGTH_MAX]
-    return AgentReport(found, measures, failures, event.get("store_disk_lost") is True, obstacle)
+    return AgentReport(found, measures, failures, event.get("store_disk_lost") is True)
 
 
 class AgentProcess:
@@ -86,4 +83,4 @@ class AgentProcess:
 
     def note_exit(self) -> None:
         self._partial_line = b""
-        self.report = self.report._replace(process_ids={}, repair_obstacle="")
+        self.report = self.report._replace(process_ids={})

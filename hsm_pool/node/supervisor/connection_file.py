@@ -71,7 +71,6 @@ def _content(pool: PreparedPool, processes: PoolProcesses) -> dict[str, Any]:
         },
         "fabric_controller": _fabric_controller(pool, processes.controller),
         **({"region_stopped": True} if processes.region_stopped else {}),
-        **_repair_obstacles(processes),
         "supervisor": {
             "process_id": os.getpid(),
             "host": os.uname().nodename,
@@ -170,13 +169,6 @@ def _fabric_controller(pool: PreparedPool, controller: ControllerProcess | None)
         "key_file": str(directory / "controller.key"),
         "ca_file": str(directory / "controller-trusted.crt"),
     }
-
-
-def _repair_obstacles(processes: PoolProcesses) -> dict[str, Any]:
-    """Return the field for ``mhsm-fabric``, which cannot get this text through the enclave interface."""
-    reports = {str(agent.index): agent.report.repair_obstacle for agent in processes.agents}
-    obstacles = {index: message for index, message in reports.items() if message}
-    return {"repair_obstacles": obstacles} if obstacles else {}
 
 
 def _failures(pool: PreparedPool, processes: PoolProcesses) -> dict[str, int]:

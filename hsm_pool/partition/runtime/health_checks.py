@@ -72,10 +72,6 @@ class HealthChecks:
         self._store = store
         self._members = _Cached(self._check_members, _MEMBERS_CACHE_SECONDS)
         self._failed_links = _Cached(self._check_links, _LINKS_CACHE_SECONDS)
-        self._controller_polled_at = boot_time()
-
-    def record_controller_poll(self) -> None:
-        self._controller_polled_at = boot_time()
 
     def report(self, *, audit_log_lost: bool) -> HealthReport:
         # Both checks wait for a machine that is off.
@@ -89,7 +85,7 @@ class HealthChecks:
         return HealthReport(
             store_members=dict(members),
             failed_links=failed_links.result(),
-            controller_silent_seconds=int(boot_time() - self._controller_polled_at),
+            controller_silent_seconds=self._conditions.controller_silent_seconds(),
             node_agent_paused=agent_paused,
             supervisor_paused=supervisor_paused,
             healing=self._conditions.auto_heal_state(),

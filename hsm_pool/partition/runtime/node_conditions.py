@@ -9,7 +9,12 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from hsm_pool.common.health.node_condition import NodeCondition, NodeReport, Obstacle
+from hsm_pool.common.health.node_condition import (
+    CONTROLLER_SILENT_SECONDS_MAX,
+    NodeCondition,
+    NodeReport,
+    Obstacle,
+)
 from hsm_pool.partition.deadline import boot_time
 from mhsm.enclave.v1 import enclave_pb2
 
@@ -17,8 +22,6 @@ _PROBLEM_SECONDS: Final = 15.0
 """An agent repeats a problem every second. The report expires soon, because a repair needs a live agent."""
 _HEALTHY_SECONDS: Final = 45.0
 """An agent repeats that its node is healthy only with each long poll, which takes up to 32 s."""
-_CONTROLLER_SECONDS: Final = 15.0
-"""Longer than the controller's longest round."""
 _STRANDED_SECONDS: Final = 60.0
 """Longer than an election, or the start of an etcd member."""
 _MEMBER_FAILS: Final = (NodeCondition.MEMBER_DOWN, NodeCondition.MEMBER_HUNG)
@@ -33,7 +36,7 @@ class _Received(NamedTuple):
 
 
 class _Poll(NamedTuple):
-    expires_at: float
+    received_at: float
     state: int | None = None
     """None until a controller has said whether automatic healing is on."""
     goal_halted: bool = False
@@ -45,7 +48,7 @@ class NodeConditions:
     def __init__(self, clock: Callable[[], float] = boot_time) -> None:
         self._clock = clock
         self._received: dict[int, _Received] = {}
-        self._poll = _Poll(clock() + _CONTROLLER_SECONDS)
+        self._poll = _Poll(clock())
         self.automatic_repairs: Counter[int] = Counter()
         """How many automatic replacements of each node this process has admitted."""
 
@@ -61,11 +64,14 @@ class NodeConditions:
         received = self._received.get(index, _Received())
         return received if self._clock() < received.expires_at else _Received()
 
+    def report_of(self, index: int) -> NodeReport:
+        return self._recent(index).report
+
     def of(self, index: int) -> NodeCondition:
-        return self._recent(index).report.condition
+        return self.report_of(index).condition
 
     def obstacles(self) -> dict[int, Obstacle]:
-        found = {index: self._recent(index).report.obstacle for index in sorted(self._received)}
+        found = {index: self.report_of(index).obstacle for index in sorted(self._received)}
         return {index: obstacle for index, obstacle in found.items() if obstacle}
 
     def stranded_members(self) -> list[int]:
@@ -80,24 +86,27 @@ class NodeConditions:
         controller of release 1.8 or earlier while automatic healing is off.
         """
         if state is not None or self._poll.state is None:
-            self._poll = _Poll(self._clock() + _CONTROLLER_SECONDS, state, goal_halted)
+            self._poll = _Poll(self._clock(), state, goal_halted)
+
+    def controller_silent_seconds(self) -> int:
+        """Return the time since the running controller's last poll, or else since this partition's start."""
+        return int(self._clock() - self._poll.received_at)
+
+    def _is_controller_silent(self) -> bool:
+        return self.controller_silent_seconds() > CONTROLLER_SILENT_SECONDS_MAX
 
     def auto_heal_state(self) -> int:
-        """Return what the controller has said, corrected by what it cannot know."""
-        poll = self._poll
-        if not poll.state:
+        """Return what the controller has said, unless that is no longer recent."""
+        state = self._poll.state
+        if not state:
             return _OFF
-        if self._clock() >= poll.expires_at:
-            return enclave_pb2.HEALING_STATE_CONTROLLER_SILENT
-        if poll.state == enclave_pb2.HEALING_STATE_READY and self.obstacles():
-            return enclave_pb2.HEALING_STATE_NEEDS_OPERATOR
-        return poll.state
+        return enclave_pb2.HEALING_STATE_CONTROLLER_SILENT if self._is_controller_silent() else state
 
     def is_goal_halted(self) -> bool:
-        return self._poll.goal_halted and self._clock() < self._poll.expires_at
+        return self._poll.goal_halted and not self._is_controller_silent()
 
     def is_auto_heal_blocked(self) -> bool:
         """If no controller has polled since this partition started, the option may well be on."""
         if self._poll.state is None:
-            return self._clock() >= self._poll.expires_at
+            return self._is_controller_silent()
         return self.auto_heal_state() not in _NOT_BLOCKED

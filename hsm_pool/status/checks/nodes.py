@@ -15,7 +15,7 @@ from hsm_pool.status.checks import repairs
 from hsm_pool.status.findings import Code, Effect, Finding, Manual, Step, words
 from hsm_pool.status.observations import Observations, PausedProcess
 from hsm_pool.status.process_failures import FAILURES_SHOWN, PROCESSES
-from hsm_pool.status.redundancy import CONTROLLER_SILENT_SECONDS_MAX, Problem
+from hsm_pool.status.redundancy import Problem
 from hsm_pool.status.rows import PROXIED, PartitionStatus
 
 _KILL_OPTIONS: Final = {
@@ -65,31 +65,29 @@ def _resume(observed: Observations, name: str, node: int) -> tuple[Step, ...]:
 
 
 def controller(observed: Observations) -> Iterator[Finding]:
+    """Only the partitions know whether the controller reaches them."""
+    problems = _problems(observed, "fabric_controller")
+    if not problems:
+        return
+    message = problems[0].message
+    if others := [str(problem.index) for problem in problems[1:]]:
+        message += f"; the same applies to partition {' and '.join(others)}"
+    node = None if others else problems[0].index
+    yield Finding(Code.CONTROLLER_SILENT, message, Effect.LESS_REDUNDANCY, node, _controller_steps(observed))
+
+
+def _controller_steps(observed: Observations) -> tuple[Step, ...]:
     first = observed.rows[0]
-    if observed.controller_is_silent:
-        seconds = observed.controller_silent_seconds
-        message = f"fabric controller: no status for {seconds} s: it is stopped or hung"
-        steps: tuple[Step, ...] = ()
-        if observed.controller_runs:
-            command = words("mhsm kill 0 --what controller")
-            steps = (Step(command, "the supervisor then restarts it", observed.machine_of(0), manual=None),)
-        yield Finding(Code.CONTROLLER_SILENT, message, Effect.LESS_REDUNDANCY, None, steps)
-    elif _is_controller_cut_off(observed):
-        seconds = observed.health.controller_unheard_seconds
-        message = f"fabric controller: it runs, but has reached no partition for {seconds} s"
-        step = Step(text="check the certificates and settings in fabric/", manual=Manual.REVIEW)
-        yield Finding(Code.CONTROLLER_SILENT, message, Effect.LESS_REDUNDANCY, None, (step,))
-    for problem in _problems(observed, "fabric_controller"):
-        steps = ()
-        if first.responds and not observed.controller_is_silent:
-            steps = (_OPEN_PORT,) if first.is_here else (repairs.status_on(0), _ELSE_OPEN_PORT)
-        yield Finding(Code.CONTROLLER_SILENT, problem.message, Effect.LESS_REDUNDANCY, problem.index, steps)
-
-
-def _is_controller_cut_off(observed: Observations) -> bool:
-    """On three machines, each partition's silence is a problem of its own."""
-    is_unheard = observed.health.controller_unheard_seconds > CONTROLLER_SILENT_SECONDS_MAX
-    return is_unheard and observed.controller_runs and not _problems(observed, "fabric_controller")
+    if not first.is_here:
+        return (repairs.status_on(0), _ELSE_OPEN_PORT) if first.responds else ()
+    if not observed.controller_runs:
+        return ()  # it is paused, or the supervisor is restarting it
+    if not observed.controller_works:
+        command = words("mhsm kill 0 --what controller")
+        return (Step(command, "the supervisor then restarts it", observed.machine_of(0), manual=None),)
+    if observed.is_one_machine:
+        return (Step(text="check the certificates and settings in fabric/", manual=Manual.REVIEW),)
+    return (_OPEN_PORT,)
 
 
 def damaged_files(observed: Observations) -> Iterator[Finding]:
@@ -114,9 +112,9 @@ def _reader_is_down(observed: Observations, file: damage.Damage) -> bool:
     if (node := table.node_of(file.name)) is not None:
         return not observed.rows[node].responds
     if file.name.startswith("fabric/"):
-        return (
-            observed.controller_is_silent or not observed.controller_runs or _is_controller_cut_off(observed)
-        )
+        unreached = {problem.index for problem in _problems(observed, "fabric_controller")}
+        reaches_none = unreached == {row.index for row in observed.rows if row.responds}
+        return not observed.controller_runs or reaches_none
     return bool(observed.cloud_failures)
 
 
@@ -157,6 +155,8 @@ def failing_processes(observed: Observations) -> Iterator[Finding]:
             message = (
                 f"partition {node}: its {what} does not stay up: ended {failures} times in a row{now}; {logs}"
             )
+            if error := observed.last_errors.get((node, name)):
+                message += f"; the last error was: {error}"
             yield Finding(
                 Code.PROCESS_FAILING, message, observed.node_effect, node, _restore(observed, row, name)
             )

@@ -18,6 +18,8 @@ from hsm_pool.client.pool import Pool
 from hsm_pool.node.readiness import read_metrics
 from hsm_pool.tools.demo.workload import Workload
 from tests.integration.status import sites
+from tests.support.file_systems import in_lower_layer, protected
+from tests.support.kernel import needs_mounts
 from tests.support.loopback_machines import ALL
 from tests.support.running_pool import until
 
@@ -40,8 +42,8 @@ def status(site):
     return json.loads(site.status("--json").stdout)
 
 
-def await_healing(site, state):
-    until(lambda: status(site)["auto_heal"] == state, 30, lambda: f"{state}: {site.status()}")
+def await_healing(site, state, seconds=30):
+    until(lambda: status(site)["auto_heal"] == state, seconds, lambda: f"{state}: {site.status()}")
 
 
 def await_condition(site, index, condition, seconds=30):
@@ -165,6 +167,39 @@ def test_a_hung_member_and_a_hung_partition_are_replaced(site):
             with repaired(site, f"a hung {name}", 120):
                 send(site, index, name, signal.SIGSTOP)
     assert repairs(site) == [(0, "MEMBER_HUNG"), (1, "PARTITION_HUNG")]
+
+
+@full_only
+@needs_mounts
+def test_a_pool_in_an_images_layer_is_repaired(site):
+    site.use("mhsm down")
+    site.cleanup.enter_context(in_lower_layer(site.operator))
+    site.start()
+    with repaired(site, "a lost log", 60):
+        shutil.rmtree(site.node_directory(1) / "store/member/wal")
+    assert (site.node_directory(1) / "store.replaced-1/member/snap/db").exists()
+
+
+@full_only
+@needs_mounts
+def test_a_repair_waits_while_the_nodes_directory_is_append_only(site):
+    with repaired(site, "a lost log", 60), protected(site.node_directory(1), "append-only"):
+        await_healing(site, "NEEDS_OPERATOR", 90)  # a healthy node reports only with each long poll
+        assert "node 1 could not finish" in site.run_fabric("status", "--json").stdout
+        shutil.rmtree(site.node_directory(1) / "store/member/wal")
+        await_condition(site, 1, "NEEDS_OPERATOR", 60)
+        assert "REPAIR_BLOCKED" in [finding["code"] for finding in status(site)["findings"]]
+        assert repairs(site) == []
+
+
+@full_only
+def test_the_status_shows_why_an_agent_fails_after_its_admission(site):
+    in_the_way = site.node_directory(1) / "store.replaced-1.partial"
+    in_the_way.touch()
+    with repaired(site, "a lost log", 60):
+        shutil.rmtree(site.node_directory(1) / "store/member/wal")
+        until(lambda: f"File exists: '{in_the_way}'" in site.status().stdout, 60, lambda: str(site.status()))
+        in_the_way.unlink()
 
 
 @full_only

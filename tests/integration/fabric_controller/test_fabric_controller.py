@@ -9,7 +9,6 @@ import signal
 import threading
 import time
 from collections.abc import Iterator
-from pathlib import Path
 
 import grpc
 import pytest
@@ -194,16 +193,15 @@ def test_a_roll_out_can_be_halted_and_resumed(pool: RunningPool, fabric: Fabric)
     assert incarnations(pool) == [before[0] + 1, *before[1:]]
 
 
+@pytest.mark.full
 def test_mhsm_status_reports_a_hung_controller(pool: RunningPool) -> None:
     controller = pool.connection.fabric_controller
     os.kill(controller["process_id"], signal.SIGSTOP)
     try:
-        long_ago = time.time() - 60
-        os.utime(Path(controller["data_directory"]) / "status.json", (long_ago, long_ago))
         pool_options = ("--data-dir", str(pool.directory))
+        until(lambda: "it is stopped or hung" in mhsm("status", *pool_options).stdout, 60, "the finding")
         status = json.loads(mhsm("status", "--json", *pool_options).stdout)["fabric_controller"]
-        assert status["silent_seconds"] >= 60
-        assert "it is stopped or hung" in mhsm("status", *pool_options).stdout
+        assert status["silent_seconds"] >= 20
     finally:
         os.kill(controller["process_id"], signal.SIGCONT)
 

@@ -224,9 +224,8 @@ def test_a_rollback_that_only_restarted_the_partition_is_not_a_definite_failure(
     assert not json.loads(capsys.readouterr().err)["error"]["definite"]
 
 
-@pytest.mark.parametrize(("obstacles", "warns"), [({}, False), ({"1": "full"}, False), ({"0": "full"}, True)])
-def test_a_replacement_warns_of_its_nodes_obstacle_and_goes_ahead(pool, capsys, obstacles, warns):
-    (pool.directory / "connection.json").write_text(json.dumps({"repair_obstacles": obstacles}))
-    pool.statuses = (DOWN, SERVING, SERVING)
+@pytest.mark.parametrize(("blocked", "warns"), [(set(), False), ({1}, False), ({0}, True)])
+def test_a_replacement_warns_of_its_nodes_obstacle_and_goes_ahead(pool, capsys, blocked, warns):
+    pool.statuses = (DOWN, SERVING, replace(SERVING, blocked_nodes=blocked))
     assert pool.run(REPLACE) == 0
-    assert ("unable to finish the replacement: full" in capsys.readouterr().err) == warns
+    assert ("unable to finish the replacement" in capsys.readouterr().err) == warns

@@ -618,26 +618,33 @@ def test_a_number_that_the_journal_cannot_store_is_rejected(partitions, tmp_path
     assert observed == {0: replace(GOOD, **{field: maximum}), 1: Failure(REPLY_REFUSED)}
 
 
-@pytest.mark.parametrize("reports_conditions", [False, True])
-def test_only_firmware_that_reports_conditions_gets_the_state_of_healing(
-    reports_conditions, partitions, tmp_path
-):
-    """The firmware of 1.7 rejects a request with an unknown field."""
-    response = enclave_pb2.GetStatusResponse.FromString(_status_bytes())
-    if reports_conditions:
-        response.first_peer_condition = enclave_pb2.NODE_CONDITION_DATA_LOST
+@pytest.mark.parametrize(("is_old", "has_state"), [(False, [True, True]), (True, [True, False, False])])
+def test_the_state_of_healing_is_sent_unless_the_firmware_rejects_it(is_old, has_state, partitions, tmp_path):
+    """Without a state, a poll counts as an operator's. The firmware of 1.7 rejects the field."""
     requests = []
 
-    def respond(request, _context):
+    def respond(request, context):
         requests.append(request)
-        return response.SerializeToString()
+        if request and is_old:
+            context.abort(grpc.StatusCode.INVALID_ARGUMENT, "unknown field")
+        return _status_bytes()
 
     ports = [partitions.start(respond), partitions.start(_respond_with(_status_bytes()))]
     with EnclaveClient(parse(_settings_text(partitions.authority, ports, tmp_path))) as client:
         for _ in range(2):
-            status = client.get_status_of_all("READY")[0]
-    assert status.conditions == ({1: Condition.DATA_LOST} if reports_conditions else {})
-    assert [bool(request) for request in requests] == [False, reports_conditions]
+            assert isinstance(client.get_status_of_all("READY")[0], Status)
+    assert [bool(request) for request in requests] == has_state
+
+
+def test_a_partitions_reports_refer_to_the_other_nodes(partitions, tmp_path):
+    response = enclave_pb2.GetStatusResponse.FromString(_status_bytes())
+    response.first_peer_condition = enclave_pb2.NODE_CONDITION_DATA_LOST
+    response.second_peer_blocked = True
+    ports = [partitions.start(_respond_with(response.SerializeToString())) for _ in range(3)]
+    with EnclaveClient(parse(_settings_text(partitions.authority, ports, tmp_path))) as client:
+        statuses = client.get_status_of_all().values()
+    assert [each.conditions for each in statuses] == [{node: Condition.DATA_LOST} for node in (1, 0, 0)]
+    assert [each.blocked_nodes for each in statuses] == [{2}, {2}, {1}]
 
 
 @pytest.mark.parametrize(("state", "goal_halted"), [("OTHER_WORK", True), ("OFF", False)])
@@ -659,7 +666,7 @@ def test_firmware_that_rejects_a_newer_request_is_polled_with_the_older(
     with EnclaveClient(parse(_settings_text(partitions.authority, ports, tmp_path))) as client:
         for _ in range(3):
             assert client.get_status_of_all(state, goal_halted=goal_halted)[0].conditions
-    assert rejected == [False, True, False, False]
+    assert rejected == [True, False, False, False]
 
 
 def test_another_error_does_not_make_firmware_count_as_older(partitions, tmp_path):

@@ -239,12 +239,18 @@ def test_an_outage_at_any_step_does_not_halt_a_repair(pool, rounds, outage):
 
 
 @pytest.mark.parametrize(
-    ("obstacles", "is_alive", "state"),
-    [({}, True, "READY"), ({}, False, "CONTROLLER_SILENT"), ({1: "full"}, True, "NEEDS_OPERATOR")],
+    ("blocked", "is_alive", "state"),
+    [(set(), True, "READY"), (set(), False, "CONTROLLER_SILENT"), ({1}, True, "NEEDS_OPERATOR")],
 )
-def test_the_controllers_status_is_ready_only_if_a_repair_would_start(obstacles, is_alive, state):
-    document = auto_heal_document(picture([HEALTHY] * 3), Work(), obstacles, controller_is_alive=is_alive)
-    assert document["state"] == state
+def test_the_controllers_status_is_ready_only_if_a_repair_would_start(blocked, is_alive, state):
+    snapshot = picture([HEALTHY] * 3, blocked_nodes=blocked)
+    assert auto_heal_document(snapshot, Work(), controller_is_alive=is_alive)["state"] == state
+
+
+@pytest.mark.parametrize(("blocked", "starts"), [({0}, False), ({1, 2}, True)])
+def test_an_obstacle_prevents_only_the_repair_of_its_own_node(blocked, starts):
+    verdict = repair_rule.assess(picture([LOST, HEALTHY, HEALTHY], blocked_nodes=blocked), Work())
+    assert (verdict.start is not None) == starts
 
 
 def test_a_repair_does_not_undo_an_operators_drain(pool):

@@ -61,6 +61,10 @@ def health(component, **others):
     return Redundancy(store_members=members, problems=[Problem(component, 1, "a problem")], **others)
 
 
+def unreached(*nodes):
+    return Redundancy(problems=[Problem("fabric_controller", node, "a problem") for node in nodes])
+
+
 def damaged(name):
     kind = table.kind_of(name)
     return Files(damaged=[Damage(Path(), name, "missing", kind, kind.recovery)])
@@ -80,7 +84,7 @@ CASES = {
     Code.REPAIR_HALTED: (observe("lost member", health=Redundancy(auto_heal="HALTED")), "mhsm-fabric status"),
     Code.PROCESS_PAUSED: (observe("paused"), "mhsm kill 0 --signal CONT"),
     Code.CONTROLLER_SILENT: (
-        observe(controller_silent_seconds=21, controller_runs=True),
+        observe(health=health("fabric_controller"), controller_runs=True),
         "mhsm kill 0 --what controller",
     ),
     Code.FILE_DAMAGED: (observe(files=damaged(table.RESOURCES)), Manual.FILES),

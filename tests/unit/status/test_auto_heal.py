@@ -49,14 +49,3 @@ def test_a_file_that_a_running_process_has_lost_is_a_finding():
 def test_a_lost_audit_log_needs_a_restart_and_not_space():
     row = {"audit_failure": "deleted", "audit_unwritable": True}
     assert advice(observe(row, health=Redundancy(lost_audit_logs={0})))[0] == "mhsm kill 0 --what agent"
-
-
-@pytest.mark.parametrize(("node", "cause"), [(0, "could not finish"), (1, "tampering")])
-def test_an_obstacle_does_not_hide_signs_of_tampering_on_another_node(node, cause):
-    found = Redundancy(
-        auto_heal="NEEDS_OPERATOR",
-        node_conditions={node: NodeCondition.NEEDS_OPERATOR},
-        repair_obstacles={0: Obstacle(ObstacleKind.NO_SPACE, "the cause")},
-    )
-    (line,) = found.lines()
-    assert cause in line

@@ -10,7 +10,7 @@ import pytest
 
 from hsm_pool.common.health.member_health import MemberHealth
 from hsm_pool.status.diagnosis import diagnose, find_outage
-from hsm_pool.status.findings import Code, Effect, steps_of
+from hsm_pool.status.findings import Code, Effect, Manual, steps_of
 from hsm_pool.status.observations import Files
 from hsm_pool.status.redundancy import Redundancy, StoreMember
 from tests.unit.status.cases import (
@@ -24,6 +24,7 @@ from tests.unit.status.cases import (
     damaged,
     health,
     observe,
+    unreached,
 )
 
 
@@ -183,7 +184,7 @@ def test_a_node_that_works_despite_a_damaged_file_allows_another_replacement():
     ("name", "symptom"),
     [
         ("fabric/controller.key", {"controller_runs": False}),
-        ("fabric/controller.key", {"controller_silent_seconds": 21}),
+        ("fabric/controller.key", {"health": unreached(0, 1, 2)}),
         ("token-issuer/issuer.key", {"cloud_failures": {"cloud_process": "it exits"}}),
     ],
 )
@@ -194,16 +195,24 @@ def test_a_file_that_keeps_a_process_down_precedes_other_machines(name, symptom,
     assert diagnose(replace(running, **symptom))[0].code is Code.FILE_DAMAGED
 
 
-@pytest.mark.parametrize(("seconds", "codes"), [(20, []), (21, [Code.CONTROLLER_SILENT])])
-def test_a_running_controller_that_reaches_no_partition_is_a_finding(seconds, codes):
-    observed = observe(health=Redundancy(controller_unheard_seconds=seconds), controller_runs=True)
-    assert [finding.code for finding in diagnose(observed)] == codes
-    (cause,) = (
-        each
-        for each in diagnose(replace(observed, files=damaged("fabric/controller.crt")))
-        if each.code is Code.FILE_DAMAGED
+@pytest.mark.parametrize("nodes", [(1,), (0, 1, 2)])
+@pytest.mark.parametrize(
+    ("runs", "works", "step"),
+    [(True, True, Manual.REVIEW), (True, False, "mhsm kill 0 --what controller"), (False, False, WAIT)],
+)
+def test_a_controller_that_misses_any_partition_is_one_finding(nodes, runs, works, step):
+    observed = observe(health=unreached(*nodes), controller_runs=runs, controller_works=works)
+    assert [finding.code for finding in diagnose(observed)] == [Code.CONTROLLER_SILENT]
+    assert advice(observed)[0] == step
+
+
+def test_the_error_of_a_failing_agent_is_shown_during_a_repair():
+    observed = observe(
+        {"state": "UNREACHABLE", "failures": {"node_agent": 2}},
+        health=Redundancy(auto_heal="REPAIRING"),
+        last_errors={(0, "node_agent"): "the cause"},
     )
-    assert (cause.effect is not Effect.NONE) == bool(codes)
+    assert [each.code for each in diagnose(observed) if "the cause" in each.message] == [Code.PROCESS_FAILING]
 
 
 @pytest.mark.parametrize("state", ["UNREACHABLE", "STARTING", "HEALING"])

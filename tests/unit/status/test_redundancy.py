@@ -85,6 +85,18 @@ def test_what_older_firmware_or_an_external_cluster_hides_is_unknown(observed, t
     assert (found.failure_tolerance, found.store_members[0].health) == (tolerance, health)
 
 
-def test_a_silent_controller_is_named():
+@pytest.mark.parametrize("is_one_machine", [False, True])
+def test_a_silent_controller_is_named(monkeypatch, is_one_machine):
+    monkeypatch.setattr("hsm_pool.status.redundancy.is_one_machine", lambda _: is_one_machine)
     observed = reports(controller_silent_seconds=13) | reports((2,), controller_silent_seconds=21)
     assert named(assess(CONNECTION, rows(), observed)) == [("fabric_controller", 2)]
+
+
+@pytest.mark.parametrize(
+    ("other", "seconds", "shown"),
+    [("NEEDS_OPERATOR", 1, "NEEDS_OPERATOR"), ("CONTROLLER_SILENT", 21, "READY")],
+)
+def test_healing_is_ready_only_if_all_that_hear_the_controller_agree(other, seconds, shown):
+    observed = reports(healing="HEALING_STATE_READY")
+    observed |= reports((2,), healing=f"HEALING_STATE_{other}", controller_silent_seconds=seconds)
+    assert assess(CONNECTION, rows(), observed).auto_heal == shown

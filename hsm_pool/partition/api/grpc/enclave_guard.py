@@ -42,7 +42,7 @@ _SAFE_INTEGER_MAX: Final = 2**53 - 1
 BOUNDS: Final[dict[str, tuple[int, int]]] = {
     "counter": (1, _SAFE_INTEGER_MAX),
     "expires_ms": (1, _SAFE_INTEGER_MAX),
-    "applied_sequence": (0, _SAFE_INTEGER_MAX),
+    "applied_sequence": (0, 2**51 - 1),  # with more, a response would have room for a key
     "serving_count": (0, 3),
     "incarnation": (0, 2**32 - 1),
     "version": (0, VERSION_MAX),

@@ -42,8 +42,10 @@ class EnclaveService:
             housekeeper=view.housekeeper,
             replaced=view.replaced,
             healthy=self._is_healthy(),
-            first_peer_condition=enclave_pb2.NodeCondition.ValueType(first),
-            second_peer_condition=enclave_pb2.NodeCondition.ValueType(second),
+            first_peer_condition=enclave_pb2.NodeCondition.ValueType(first.condition),
+            second_peer_condition=enclave_pb2.NodeCondition.ValueType(second.condition),
+            first_peer_blocked=first.obstacle is not None,
+            second_peer_blocked=second.obstacle is not None,
         )
 
     def Drain(self, request: enclave_pb2.DrainRequest, call: Call) -> enclave_pb2.DrainResponse:

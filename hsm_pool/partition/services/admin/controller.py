@@ -20,7 +20,7 @@ import structlog
 from hsm_pool import limits
 from hsm_pool.common.health.disk_reports import DiskReport
 from hsm_pool.common.health.fault_cause import FaultCause
-from hsm_pool.common.health.node_condition import NodeCondition
+from hsm_pool.common.health.node_condition import NodeReport
 from hsm_pool.errors import FirmwareRefused, InvalidField, Overloaded, PartitionReplaced, PartitionStarting
 from hsm_pool.partition.attestation import admission_policy
 from hsm_pool.partition.core.commands import (
@@ -97,7 +97,6 @@ class Commands:
 
     def view(self) -> ControllerView:
         partition = self._partition
-        partition.health.record_controller_poll()
         serving = self._partition.holding_keys()
         failure = partition.firmware.failure
         status = partition.status
@@ -131,11 +130,11 @@ class Commands:
     def _has_invalid_policy(self) -> bool:
         return bool(admission_policy.error_in(Path(self._partition.settings.admission_policy_file)))
 
-    def exchange_conditions(self, auto_heal_state: int | None, *, goal_halted: bool) -> list[NodeCondition]:
-        """Record the state of automatic healing, and return the other nodes' conditions in index order."""
+    def exchange_conditions(self, auto_heal_state: int | None, *, goal_halted: bool) -> list[NodeReport]:
+        """Record the state of automatic healing, and return the other nodes' reports in index order."""
         conditions = self._partition.node_conditions
         conditions.record_poll(auto_heal_state, goal_halted=goal_halted)
-        return [conditions.of(index) for index in range(limits.PARTITIONS) if index != self._index]
+        return [conditions.report_of(index) for index in range(limits.PARTITIONS) if index != self._index]
 
     def drain(self, call: Call, stamp: Stamp) -> None:
         """Take the partition out of service.

@@ -8,7 +8,7 @@ import re
 
 import pytest
 
-from hsm_pool.common.health.node_condition import LocalState, NodeCondition, Obstacle
+from hsm_pool.common.health.node_condition import LocalState, NodeCondition
 from hsm_pool.node.etcd import wal_frames
 from hsm_pool.node.etcd.disk_rule import Disk, Record, State
 from hsm_pool.node.node_agent import file_check
@@ -121,22 +121,14 @@ def test_a_partition_knows_whether_automatic_healing_can_act(polls, shown, is_bl
     now = [100.0]
     conditions = NodeConditions(lambda: now[0])
     for poll in polls.split():
-        now[0] += 10
+        now[0] += 11
         if poll != "-":
             conditions.record_poll(
                 None if poll == "operator" else HealingState.Value(f"HEALING_STATE_{poll}")
             )
     assert HealingState.Name(conditions.auto_heal_state()) == f"HEALING_STATE_{shown}"
     assert conditions.is_auto_heal_blocked() == is_blocked
-
-
-def test_an_obstacle_on_a_healthy_node_is_not_ready():
-    conditions = NodeConditions()
-    conditions.record_poll(HealingState.HEALING_STATE_READY)
-    conditions.record(1, NodeCondition.HEALTHY, Obstacle("NO_SPACE", "full"))
-    assert conditions.is_auto_heal_blocked()
-    conditions.record(1, NodeCondition.HEALTHY)
-    assert not conditions.is_auto_heal_blocked()
+    assert shown != "CONTROLLER_SILENT" or conditions.controller_silent_seconds() == 22
 
 
 def test_a_member_is_stranded_only_after_a_whole_minute():

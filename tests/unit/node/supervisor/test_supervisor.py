@@ -35,9 +35,8 @@ def line(**changes: Any) -> bytes:
 
 
 def test_a_valid_agent_report_is_parsed() -> None:
-    process_ids, hardening, failures, lost, obstacle = parse_agent_report(line())
+    process_ids, hardening, failures, lost = parse_agent_report(line())
     assert not lost
-    assert not obstacle
     assert parse_agent_report(line(store_disk_lost=True)).store_disk_lost
     assert not parse_agent_report(line(store_disk_lost="yes")).store_disk_lost
     assert process_ids == {"partition": 4711, "store_member": None}

@@ -66,7 +66,6 @@ def service_of(replica: Replica, directory: Path, *, healthy: bool = False) -> E
         state=PartitionState.DRAINED,
         status=SimpleNamespace(state=PartitionState.DRAINED, quarantine_cause=None),
         firmware=SimpleNamespace(confirmed=True, failure=Failure.UNSPECIFIED),
-        health=SimpleNamespace(record_controller_poll=lambda: None),
         faults=SimpleNamespace(fault=None),
         node_conditions=NodeConditions(),
         state_directory=SimpleNamespace(incarnation=replica.renewals.incarnation),

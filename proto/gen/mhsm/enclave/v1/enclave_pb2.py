@@ -14,7 +14,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1dmhsm/enclave/v1/enclave.proto\x12\x0fmhsm.enclave.v1\"W\n\x10GetStatusRequest\x12.\n\x07healing\x18\x01 \x01(\x0e\x32\x1d.mhsm.enclave.v1.HealingState\x12\x13\n\x0bgoal_halted\x18\x02 \x01(\x08\"\xec\x03\n\x11GetStatusResponse\x12.\n\x05state\x18\x01 \x01(\x0e\x32\x1f.mhsm.enclave.v1.PartitionState\x12\r\n\x05\x66resh\x18\x02 \x01(\x08\x12\x18\n\x10\x61pplied_sequence\x18\x03 \x01(\x04\x12\x15\n\rserving_count\x18\x04 \x01(\r\x12\x13\n\x0bincarnation\x18\x05 \x01(\x04\x12\x13\n\x0bhousekeeper\x18\x06 \x01(\x08\x12\x18\n\x10\x66irmware_version\x18\x07 \x01(\r\x12\x10\n\x08replaced\x18\x08 \x01(\x08\x12\x14\n\x07healthy\x18\t \x01(\x08H\x00\x88\x01\x01\x12\x1f\n\x12\x66irmware_confirmed\x18\n \x01(\x08H\x01\x88\x01\x01\x12:\n\x10\x66irmware_failure\x18\x0b \x01(\x0e\x32 .mhsm.enclave.v1.FirmwareFailure\x12<\n\x14\x66irst_peer_condition\x18\x0c \x01(\x0e\x32\x1e.mhsm.enclave.v1.NodeCondition\x12=\n\x15second_peer_condition\x18\r \x01(\x0e\x32\x1e.mhsm.enclave.v1.NodeConditionB\n\n\x08_healthyB\x15\n\x13_firmware_confirmed\"3\n\x0c\x44rainRequest\x12\x0f\n\x07\x63ounter\x18\x01 \x01(\x04\x12\x12\n\nexpires_ms\x18\x02 \x01(\x04\"?\n\rDrainResponse\x12.\n\x05state\x18\x01 \x01(\x0e\x32\x1f.mhsm.enclave.v1.PartitionState\"4\n\rResumeRequest\x12\x0f\n\x07\x63ounter\x18\x01 \x01(\x04\x12\x12\n\nexpires_ms\x18\x02 \x01(\x04\"@\n\x0eResumeResponse\x12.\n\x05state\x18\x01 \x01(\x0e\x32\x1f.mhsm.enclave.v1.PartitionState\"8\n\x11RelinquishRequest\x12\x0f\n\x07\x63ounter\x18\x01 \x01(\x04\x12\x12\n\nexpires_ms\x18\x02 \x01(\x04\"D\n\x12RelinquishResponse\x12.\n\x05state\x18\x01 \x01(\x0e\x32\x1f.mhsm.enclave.v1.PartitionState\"5\n\x0eRestartRequest\x12\x0f\n\x07\x63ounter\x18\x01 \x01(\x04\x12\x12\n\nexpires_ms\x18\x02 \x01(\x04\"A\n\x0fRestartResponse\x12.\n\x05state\x18\x01 \x01(\x0e\x32\x1f.mhsm.enclave.v1.PartitionState\"T\n\x0bHealRequest\x12\x0f\n\x07\x63ounter\x18\x01 \x01(\x04\x12\x12\n\nexpires_ms\x18\x02 \x01(\x04\x12\r\n\x05index\x18\x03 \x01(\r\x12\x11\n\tautomatic\x18\x04 \x01(\x08\">\n\x0cHealResponse\x12.\n\x05state\x18\x01 \x01(\x0e\x32\x1f.mhsm.enclave.v1.PartitionState\"L\n\x14StageFirmwareRequest\x12\x0f\n\x07\x63ounter\x18\x01 \x01(\x04\x12\x12\n\nexpires_ms\x18\x02 \x01(\x04\x12\x0f\n\x07version\x18\x03 \x01(\r\"G\n\x15StageFirmwareResponse\x12.\n\x05state\x18\x01 \x01(\x0e\x32\x1f.mhsm.enclave.v1.PartitionState\"O\n\x17\x41\x63tivateFirmwareRequest\x12\x0f\n\x07\x63ounter\x18\x01 \x01(\x04\x12\x12\n\nexpires_ms\x18\x02 \x01(\x04\x12\x0f\n\x07version\x18\x03 \x01(\r\"J\n\x18\x41\x63tivateFirmwareResponse\x12.\n\x05state\x18\x01 \x01(\x0e\x32\x1f.mhsm.enclave.v1.PartitionState*\x84\x02\n\x0ePartitionState\x12\x1f\n\x1bPARTITION_STATE_UNSPECIFIED\x10\x00\x12\x1c\n\x18PARTITION_STATE_STARTING\x10\x01\x12\x1f\n\x1bPARTITION_STATE_PROVISIONED\x10\x02\x12\x1b\n\x17PARTITION_STATE_HEALING\x10\x03\x12\x1a\n\x16PARTITION_STATE_LOCKED\x10\x04\x12\x1b\n\x17PARTITION_STATE_SERVING\x10\x05\x12\x1b\n\x17PARTITION_STATE_DRAINED\x10\x06\x12\x1f\n\x1bPARTITION_STATE_QUARANTINED\x10\x07*\xf9\x03\n\x0f\x46irmwareFailure\x12 \n\x1c\x46IRMWARE_FAILURE_UNSPECIFIED\x10\x00\x12\"\n\x1e\x46IRMWARE_FAILURE_NO_REPOSITORY\x10\x01\x12\"\n\x1e\x46IRMWARE_FAILURE_NOT_PUBLISHED\x10\x02\x12\x1c\n\x18\x46IRMWARE_FAILURE_EXPIRED\x10\x03\x12!\n\x1d\x46IRMWARE_FAILURE_NOT_VERIFIED\x10\x04\x12 \n\x1c\x46IRMWARE_FAILURE_BELOW_FLOOR\x10\x05\x12\x1a\n\x16\x46IRMWARE_FAILURE_OLDER\x10\x06\x12\x1e\n\x1a\x46IRMWARE_FAILURE_SELF_TEST\x10\x07\x12\x1c\n\x18\x46IRMWARE_FAILURE_CRASHED\x10\x08\x12\x1e\n\x1a\x46IRMWARE_FAILURE_READ_BACK\x10\t\x12\x1b\n\x17\x46IRMWARE_FAILURE_FAULTY\x10\n\x12\x1c\n\x18\x46IRMWARE_FAILURE_CHANGED\x10\x0b\x12\x1e\n\x1a\x46IRMWARE_FAILURE_TIMED_OUT\x10\x0c\x12\x1f\n\x1b\x46IRMWARE_FAILURE_UNREADABLE\x10\r\x12#\n\x1f\x46IRMWARE_FAILURE_INVALID_POLICY\x10\x0e*\x8e\x02\n\rNodeCondition\x12\x1e\n\x1aNODE_CONDITION_UNSPECIFIED\x10\x00\x12\x1a\n\x16NODE_CONDITION_HEALTHY\x10\x01\x12\x1c\n\x18NODE_CONDITION_DATA_LOST\x10\x02\x12\x1e\n\x1aNODE_CONDITION_MEMBER_HUNG\x10\x03\x12!\n\x1dNODE_CONDITION_PARTITION_HUNG\x10\x04\x12\x1e\n\x1aNODE_CONDITION_MEMBER_DOWN\x10\x05\x12\x1d\n\x19NODE_CONDITION_FAULT_HELD\x10\x06\x12!\n\x1dNODE_CONDITION_NEEDS_OPERATOR\x10\x07*\xb3\x03\n\x0cHealingState\x12\x1d\n\x19HEALING_STATE_UNSPECIFIED\x10\x00\x12\x17\n\x13HEALING_STATE_READY\x10\x01\x12\x1b\n\x17HEALING_STATE_REPAIRING\x10\x02\x12\x18\n\x14HEALING_STATE_HALTED\x10\x03\x12\x1c\n\x18HEALING_STATE_OTHER_WORK\x10\x04\x12\"\n\x1eHEALING_STATE_POOL_NOT_SERVING\x10\x05\x12\x1c\n\x18HEALING_STATE_FAULT_HELD\x10\x06\x12\x19\n\x15HEALING_STATE_DRAINED\x10\x07\x12\x1f\n\x1bHEALING_STATE_SEVERAL_NODES\x10\x08\x12\x1b\n\x17HEALING_STATE_NO_REPORT\x10\t\x12\x1d\n\x19HEALING_STATE_NOT_CURABLE\x10\n\x12 \n\x1cHEALING_STATE_NEEDS_OPERATOR\x10\x0b\x12#\n\x1fHEALING_STATE_CONTROLLER_SILENT\x10\x0c\x12\x15\n\x11HEALING_STATE_OFF\x10\r2\xaa\x05\n\x0e\x45nclaveService\x12R\n\tGetStatus\x12!.mhsm.enclave.v1.GetStatusRequest\x1a\".mhsm.enclave.v1.GetStatusResponse\x12\x46\n\x05\x44rain\x12\x1d.mhsm.enclave.v1.DrainRequest\x1a\x1e.mhsm.enclave.v1.DrainResponse\x12I\n\x06Resume\x12\x1e.mhsm.enclave.v1.ResumeRequest\x1a\x1f.mhsm.enclave.v1.ResumeResponse\x12U\n\nRelinquish\x12\".mhsm.enclave.v1.RelinquishRequest\x1a#.mhsm.enclave.v1.RelinquishResponse\x12L\n\x07Restart\x12\x1f.mhsm.enclave.v1.RestartRequest\x1a .mhsm.enclave.v1.RestartResponse\x12\x43\n\x04Heal\x12\x1c.mhsm.enclave.v1.HealRequest\x1a\x1d.mhsm.enclave.v1.HealResponse\x12^\n\rStageFirmware\x12%.mhsm.enclave.v1.StageFirmwareRequest\x1a&.mhsm.enclave.v1.StageFirmwareResponse\x12g\n\x10\x41\x63tivateFirmware\x12(.mhsm.enclave.v1.ActivateFirmwareRequest\x1a).mhsm.enclave.v1.ActivateFirmwareResponseBN\n\x0fmhsm.enclave.v1B\x0c\x45nclaveProtoP\x01Z\x19mhsm/enclave/v1;enclavev1\xaa\x02\x0fMhsm.Enclave.V1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1dmhsm/enclave/v1/enclave.proto\x12\x0fmhsm.enclave.v1\"W\n\x10GetStatusRequest\x12.\n\x07healing\x18\x01 \x01(\x0e\x32\x1d.mhsm.enclave.v1.HealingState\x12\x13\n\x0bgoal_halted\x18\x02 \x01(\x08\"\xa5\x04\n\x11GetStatusResponse\x12.\n\x05state\x18\x01 \x01(\x0e\x32\x1f.mhsm.enclave.v1.PartitionState\x12\r\n\x05\x66resh\x18\x02 \x01(\x08\x12\x18\n\x10\x61pplied_sequence\x18\x03 \x01(\x04\x12\x15\n\rserving_count\x18\x04 \x01(\r\x12\x13\n\x0bincarnation\x18\x05 \x01(\x04\x12\x13\n\x0bhousekeeper\x18\x06 \x01(\x08\x12\x18\n\x10\x66irmware_version\x18\x07 \x01(\r\x12\x10\n\x08replaced\x18\x08 \x01(\x08\x12\x14\n\x07healthy\x18\t \x01(\x08H\x00\x88\x01\x01\x12\x1f\n\x12\x66irmware_confirmed\x18\n \x01(\x08H\x01\x88\x01\x01\x12:\n\x10\x66irmware_failure\x18\x0b \x01(\x0e\x32 .mhsm.enclave.v1.FirmwareFailure\x12<\n\x14\x66irst_peer_condition\x18\x0c \x01(\x0e\x32\x1e.mhsm.enclave.v1.NodeCondition\x12=\n\x15second_peer_condition\x18\r \x01(\x0e\x32\x1e.mhsm.enclave.v1.NodeCondition\x12\x1a\n\x12\x66irst_peer_blocked\x18\x0e \x01(\x08\x12\x1b\n\x13second_peer_blocked\x18\x0f \x01(\x08\x42\n\n\x08_healthyB\x15\n\x13_firmware_confirmed\"3\n\x0c\x44rainRequest\x12\x0f\n\x07\x63ounter\x18\x01 \x01(\x04\x12\x12\n\nexpires_ms\x18\x02 \x01(\x04\"?\n\rDrainResponse\x12.\n\x05state\x18\x01 \x01(\x0e\x32\x1f.mhsm.enclave.v1.PartitionState\"4\n\rResumeRequest\x12\x0f\n\x07\x63ounter\x18\x01 \x01(\x04\x12\x12\n\nexpires_ms\x18\x02 \x01(\x04\"@\n\x0eResumeResponse\x12.\n\x05state\x18\x01 \x01(\x0e\x32\x1f.mhsm.enclave.v1.PartitionState\"8\n\x11RelinquishRequest\x12\x0f\n\x07\x63ounter\x18\x01 \x01(\x04\x12\x12\n\nexpires_ms\x18\x02 \x01(\x04\"D\n\x12RelinquishResponse\x12.\n\x05state\x18\x01 \x01(\x0e\x32\x1f.mhsm.enclave.v1.PartitionState\"5\n\x0eRestartRequest\x12\x0f\n\x07\x63ounter\x18\x01 \x01(\x04\x12\x12\n\nexpires_ms\x18\x02 \x01(\x04\"A\n\x0fRestartResponse\x12.\n\x05state\x18\x01 \x01(\x0e\x32\x1f.mhsm.enclave.v1.PartitionState\"T\n\x0bHealRequest\x12\x0f\n\x07\x63ounter\x18\x01 \x01(\x04\x12\x12\n\nexpires_ms\x18\x02 \x01(\x04\x12\r\n\x05index\x18\x03 \x01(\r\x12\x11\n\tautomatic\x18\x04 \x01(\x08\">\n\x0cHealResponse\x12.\n\x05state\x18\x01 \x01(\x0e\x32\x1f.mhsm.enclave.v1.PartitionState\"L\n\x14StageFirmwareRequest\x12\x0f\n\x07\x63ounter\x18\x01 \x01(\x04\x12\x12\n\nexpires_ms\x18\x02 \x01(\x04\x12\x0f\n\x07version\x18\x03 \x01(\r\"G\n\x15StageFirmwareResponse\x12.\n\x05state\x18\x01 \x01(\x0e\x32\x1f.mhsm.enclave.v1.PartitionState\"O\n\x17\x41\x63tivateFirmwareRequest\x12\x0f\n\x07\x63ounter\x18\x01 \x01(\x04\x12\x12\n\nexpires_ms\x18\x02 \x01(\x04\x12\x0f\n\x07version\x18\x03 \x01(\r\"J\n\x18\x41\x63tivateFirmwareResponse\x12.\n\x05state\x18\x01 \x01(\x0e\x32\x1f.mhsm.enclave.v1.PartitionState*\x84\x02\n\x0ePartitionState\x12\x1f\n\x1bPARTITION_STATE_UNSPECIFIED\x10\x00\x12\x1c\n\x18PARTITION_STATE_STARTING\x10\x01\x12\x1f\n\x1bPARTITION_STATE_PROVISIONED\x10\x02\x12\x1b\n\x17PARTITION_STATE_HEALING\x10\x03\x12\x1a\n\x16PARTITION_STATE_LOCKED\x10\x04\x12\x1b\n\x17PARTITION_STATE_SERVING\x10\x05\x12\x1b\n\x17PARTITION_STATE_DRAINED\x10\x06\x12\x1f\n\x1bPARTITION_STATE_QUARANTINED\x10\x07*\xf9\x03\n\x0f\x46irmwareFailure\x12 \n\x1c\x46IRMWARE_FAILURE_UNSPECIFIED\x10\x00\x12\"\n\x1e\x46IRMWARE_FAILURE_NO_REPOSITORY\x10\x01\x12\"\n\x1e\x46IRMWARE_FAILURE_NOT_PUBLISHED\x10\x02\x12\x1c\n\x18\x46IRMWARE_FAILURE_EXPIRED\x10\x03\x12!\n\x1d\x46IRMWARE_FAILURE_NOT_VERIFIED\x10\x04\x12 \n\x1c\x46IRMWARE_FAILURE_BELOW_FLOOR\x10\x05\x12\x1a\n\x16\x46IRMWARE_FAILURE_OLDER\x10\x06\x12\x1e\n\x1a\x46IRMWARE_FAILURE_SELF_TEST\x10\x07\x12\x1c\n\x18\x46IRMWARE_FAILURE_CRASHED\x10\x08\x12\x1e\n\x1a\x46IRMWARE_FAILURE_READ_BACK\x10\t\x12\x1b\n\x17\x46IRMWARE_FAILURE_FAULTY\x10\n\x12\x1c\n\x18\x46IRMWARE_FAILURE_CHANGED\x10\x0b\x12\x1e\n\x1a\x46IRMWARE_FAILURE_TIMED_OUT\x10\x0c\x12\x1f\n\x1b\x46IRMWARE_FAILURE_UNREADABLE\x10\r\x12#\n\x1f\x46IRMWARE_FAILURE_INVALID_POLICY\x10\x0e*\x8e\x02\n\rNodeCondition\x12\x1e\n\x1aNODE_CONDITION_UNSPECIFIED\x10\x00\x12\x1a\n\x16NODE_CONDITION_HEALTHY\x10\x01\x12\x1c\n\x18NODE_CONDITION_DATA_LOST\x10\x02\x12\x1e\n\x1aNODE_CONDITION_MEMBER_HUNG\x10\x03\x12!\n\x1dNODE_CONDITION_PARTITION_HUNG\x10\x04\x12\x1e\n\x1aNODE_CONDITION_MEMBER_DOWN\x10\x05\x12\x1d\n\x19NODE_CONDITION_FAULT_HELD\x10\x06\x12!\n\x1dNODE_CONDITION_NEEDS_OPERATOR\x10\x07*\xb3\x03\n\x0cHealingState\x12\x1d\n\x19HEALING_STATE_UNSPECIFIED\x10\x00\x12\x17\n\x13HEALING_STATE_READY\x10\x01\x12\x1b\n\x17HEALING_STATE_REPAIRING\x10\x02\x12\x18\n\x14HEALING_STATE_HALTED\x10\x03\x12\x1c\n\x18HEALING_STATE_OTHER_WORK\x10\x04\x12\"\n\x1eHEALING_STATE_POOL_NOT_SERVING\x10\x05\x12\x1c\n\x18HEALING_STATE_FAULT_HELD\x10\x06\x12\x19\n\x15HEALING_STATE_DRAINED\x10\x07\x12\x1f\n\x1bHEALING_STATE_SEVERAL_NODES\x10\x08\x12\x1b\n\x17HEALING_STATE_NO_REPORT\x10\t\x12\x1d\n\x19HEALING_STATE_NOT_CURABLE\x10\n\x12 \n\x1cHEALING_STATE_NEEDS_OPERATOR\x10\x0b\x12#\n\x1fHEALING_STATE_CONTROLLER_SILENT\x10\x0c\x12\x15\n\x11HEALING_STATE_OFF\x10\r2\xaa\x05\n\x0e\x45nclaveService\x12R\n\tGetStatus\x12!.mhsm.enclave.v1.GetStatusRequest\x1a\".mhsm.enclave.v1.GetStatusResponse\x12\x46\n\x05\x44rain\x12\x1d.mhsm.enclave.v1.DrainRequest\x1a\x1e.mhsm.enclave.v1.DrainResponse\x12I\n\x06Resume\x12\x1e.mhsm.enclave.v1.ResumeRequest\x1a\x1f.mhsm.enclave.v1.ResumeResponse\x12U\n\nRelinquish\x12\".mhsm.enclave.v1.RelinquishRequest\x1a#.mhsm.enclave.v1.RelinquishResponse\x12L\n\x07Restart\x12\x1f.mhsm.enclave.v1.RestartRequest\x1a .mhsm.enclave.v1.RestartResponse\x12\x43\n\x04Heal\x12\x1c.mhsm.enclave.v1.HealRequest\x1a\x1d.mhsm.enclave.v1.HealResponse\x12^\n\rStageFirmware\x12%.mhsm.enclave.v1.StageFirmwareRequest\x1a&.mhsm.enclave.v1.StageFirmwareResponse\x12g\n\x10\x41\x63tivateFirmware\x12(.mhsm.enclave.v1.ActivateFirmwareRequest\x1a).mhsm.enclave.v1.ActivateFirmwareResponseBN\n\x0fmhsm.enclave.v1B\x0c\x45nclaveProtoP\x01Z\x19mhsm/enclave/v1;enclavev1\xaa\x02\x0fMhsm.Enclave.V1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -22,46 +22,46 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'mhsm.enclave.v1.enclave_pb2
 if _descriptor._USE_C_DESCRIPTORS == False:
   _globals['DESCRIPTOR']._options = None
   _globals['DESCRIPTOR']._serialized_options = b'\n\017mhsm.enclave.v1B\014EnclaveProtoP\001Z\031mhsm/enclave/v1;enclavev1\252\002\017Mhsm.Enclave.V1'
-  _globals['_PARTITIONSTATE']._serialized_start=1581
-  _globals['_PARTITIONSTATE']._serialized_end=1841
-  _globals['_FIRMWAREFAILURE']._serialized_start=1844
-  _globals['_FIRMWAREFAILURE']._serialized_end=2349
-  _globals['_NODECONDITION']._serialized_start=2352
-  _globals['_NODECONDITION']._serialized_end=2622
-  _globals['_HEALINGSTATE']._serialized_start=2625
-  _globals['_HEALINGSTATE']._serialized_end=3060
+  _globals['_PARTITIONSTATE']._serialized_start=1638
+  _globals['_PARTITIONSTATE']._serialized_end=1898
+  _globals['_FIRMWAREFAILURE']._serialized_start=1901
+  _globals['_FIRMWAREFAILURE']._serialized_end=2406
+  _globals['_NODECONDITION']._serialized_start=2409
+  _globals['_NODECONDITION']._serialized_end=2679
+  _globals['_HEALINGSTATE']._serialized_start=2682
+  _globals['_HEALINGSTATE']._serialized_end=3117
   _globals['_GETSTATUSREQUEST']._serialized_start=50
   _globals['_GETSTATUSREQUEST']._serialized_end=137
   _globals['_GETSTATUSRESPONSE']._serialized_start=140
-  _globals['_GETSTATUSRESPONSE']._serialized_end=632
-  _globals['_DRAINREQUEST']._serialized_start=634
-  _globals['_DRAINREQUEST']._serialized_end=685
-  _globals['_DRAINRESPONSE']._serialized_start=687
-  _globals['_DRAINRESPONSE']._serialized_end=750
-  _globals['_RESUMEREQUEST']._serialized_start=752
-  _globals['_RESUMEREQUEST']._serialized_end=804
-  _globals['_RESUMERESPONSE']._serialized_start=806
-  _globals['_RESUMERESPONSE']._serialized_end=870
-  _globals['_RELINQUISHREQUEST']._serialized_start=872
-  _globals['_RELINQUISHREQUEST']._serialized_end=928
-  _globals['_RELINQUISHRESPONSE']._serialized_start=930
-  _globals['_RELINQUISHRESPONSE']._serialized_end=998
-  _globals['_RESTARTREQUEST']._serialized_start=1000
-  _globals['_RESTARTREQUEST']._serialized_end=1053
-  _globals['_RESTARTRESPONSE']._serialized_start=1055
-  _globals['_RESTARTRESPONSE']._serialized_end=1120
-  _globals['_HEALREQUEST']._serialized_start=1122
-  _globals['_HEALREQUEST']._serialized_end=1206
-  _globals['_HEALRESPONSE']._serialized_start=1208
-  _globals['_HEALRESPONSE']._serialized_end=1270
-  _globals['_STAGEFIRMWAREREQUEST']._serialized_start=1272
-  _globals['_STAGEFIRMWAREREQUEST']._serialized_end=1348
-  _globals['_STAGEFIRMWARERESPONSE']._serialized_start=1350
-  _globals['_STAGEFIRMWARERESPONSE']._serialized_end=1421
-  _globals['_ACTIVATEFIRMWAREREQUEST']._serialized_start=1423
-  _globals['_ACTIVATEFIRMWAREREQUEST']._serialized_end=1502
-  _globals['_ACTIVATEFIRMWARERESPONSE']._serialized_start=1504
-  _globals['_ACTIVATEFIRMWARERESPONSE']._serialized_end=1578
-  _globals['_ENCLAVESERVICE']._serialized_start=3063
-  _globals['_ENCLAVESERVICE']._serialized_end=3745
+  _globals['_GETSTATUSRESPONSE']._serialized_end=689
+  _globals['_DRAINREQUEST']._serialized_start=691
+  _globals['_DRAINREQUEST']._serialized_end=742
+  _globals['_DRAINRESPONSE']._serialized_start=744
+  _globals['_DRAINRESPONSE']._serialized_end=807
+  _globals['_RESUMEREQUEST']._serialized_start=809
+  _globals['_RESUMEREQUEST']._serialized_end=861
+  _globals['_RESUMERESPONSE']._serialized_start=863
+  _globals['_RESUMERESPONSE']._serialized_end=927
+  _globals['_RELINQUISHREQUEST']._serialized_start=929
+  _globals['_RELINQUISHREQUEST']._serialized_end=985
+  _globals['_RELINQUISHRESPONSE']._serialized_start=987
+  _globals['_RELINQUISHRESPONSE']._serialized_end=1055
+  _globals['_RESTARTREQUEST']._serialized_start=1057
+  _globals['_RESTARTREQUEST']._serialized_end=1110
+  _globals['_RESTARTRESPONSE']._serialized_start=1112
+  _globals['_RESTARTRESPONSE']._serialized_end=1177
+  _globals['_HEALREQUEST']._serialized_start=1179
+  _globals['_HEALREQUEST']._serialized_end=1263
+  _globals['_HEALRESPONSE']._serialized_start=1265
+  _globals['_HEALRESPONSE']._serialized_end=1327
+  _globals['_STAGEFIRMWAREREQUEST']._serialized_start=1329
+  _globals['_STAGEFIRMWAREREQUEST']._serialized_end=1405
+  _globals['_STAGEFIRMWARERESPONSE']._serialized_start=1407
+  _globals['_STAGEFIRMWARERESPONSE']._serialized_end=1478
+  _globals['_ACTIVATEFIRMWAREREQUEST']._serialized_start=1480
+  _globals['_ACTIVATEFIRMWAREREQUEST']._serialized_end=1559
+  _globals['_ACTIVATEFIRMWARERESPONSE']._serialized_start=1561
+  _globals['_ACTIVATEFIRMWARERESPONSE']._serialized_end=1635
+  _globals['_ENCLAVESERVICE']._serialized_start=3120
+  _globals['_ENCLAVESERVICE']._serialized_end=3802
 # @@protoc_insertion_point(module_scope)

@@ -310,12 +310,14 @@ class GetStatusResponse(_message.Message):
     FIRMWARE_FAILURE_FIELD_NUMBER: _builtins.int
     FIRST_PEER_CONDITION_FIELD_NUMBER: _builtins.int
     SECOND_PEER_CONDITION_FIELD_NUMBER: _builtins.int
+    FIRST_PEER_BLOCKED_FIELD_NUMBER: _builtins.int
+    SECOND_PEER_BLOCKED_FIELD_NUMBER: _builtins.int
     state: Global___PartitionState.ValueType
     """State."""
     fresh: _builtins.bool
     """Whether a freshness lease is held."""
     applied_sequence: _builtins.int
-    """Applied sequence of the pool's chain, 0 to 2^53 - 1."""
+    """Applied sequence of the pool's chain, 0 to 2^51 - 1."""
     serving_count: _builtins.int
     """How many partitions serve in this partition's view, 0 to 3."""
     incarnation: _builtins.int
@@ -336,6 +338,12 @@ class GetStatusResponse(_message.Message):
     """The condition of the other node that has the lower index."""
     second_peer_condition: Global___NodeCondition.ValueType
     """The condition of the other node that has the higher index."""
+    first_peer_blocked: _builtins.bool
+    """Whether the agent of the other node that has the lower index could not finish a replacement. Firmware of
+    1.9 and earlier does not set this field.
+    """
+    second_peer_blocked: _builtins.bool
+    """The same for the other node that has the higher index."""
     def __init__(
         self,
         *,
@@ -352,10 +360,12 @@ class GetStatusResponse(_message.Message):
         firmware_failure: Global___FirmwareFailure.ValueType = ...,
         first_peer_condition: Global___NodeCondition.ValueType = ...,
         second_peer_condition: Global___NodeCondition.ValueType = ...,
+        first_peer_blocked: _builtins.bool = ...,
+        second_peer_blocked: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_firmware_confirmed", b"_firmware_confirmed", "_healthy", b"_healthy", "firmware_confirmed", b"firmware_confirmed", "healthy", b"healthy"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_firmware_confirmed", b"_firmware_confirmed", "_healthy", b"_healthy", "applied_sequence", b"applied_sequence", "firmware_confirmed", b"firmware_confirmed", "firmware_failure", b"firmware_failure", "firmware_version", b"firmware_version", "first_peer_condition", b"first_peer_condition", "fresh", b"fresh", "healthy", b"healthy", "housekeeper", b"housekeeper", "incarnation", b"incarnation", "replaced", b"replaced", "second_peer_condition", b"second_peer_condition", "serving_count", b"serving_count", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_firmware_confirmed", b"_firmware_confirmed", "_healthy", b"_healthy", "applied_sequence", b"applied_sequence", "firmware_confirmed", b"firmware_confirmed", "firmware_failure", b"firmware_failure", "firmware_version", b"firmware_version", "first_peer_blocked", b"first_peer_blocked", "first_peer_condition", b"first_peer_condition", "fresh", b"fresh", "healthy", b"healthy", "housekeeper", b"housekeeper", "incarnation", b"incarnation", "replaced", b"replaced", "second_peer_blocked", b"second_peer_blocked", "second_peer_condition", b"second_peer_condition", "serving_count", b"serving_count", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__firmware_confirmed: _TypeAlias = _typing.Literal["firmware_confirmed"]  # noqa: Y015
     _WhichOneofArgType__firmware_confirmed: _TypeAlias = _typing.Literal["_firmware_confirmed", b"_firmware_confirmed"]  # noqa: Y015

@@ -231,7 +231,7 @@ class HealthReport(_message.Message):
         node: _builtins.int
         """The index of the node."""
         kind: _builtins.str
-        """"NO_SPACE", "MOUNT_POINT", "NOT_WRITABLE", "FILE_MISSING", "AGENT_OUTDATED" or "CHECK_FAILED"."""
+        """"NO_SPACE", "NOT_WRITABLE", "FILE_MISSING", "AGENT_OUTDATED" or "CHECK_FAILED"."""
         message: _builtins.str
         """The obstacle in words."""
         def __init__(
@@ -262,7 +262,7 @@ class HealthReport(_message.Message):
     external_store: _builtins.bool
     """Whether the pool uses an external etcd cluster."""
     controller_silent_seconds: _builtins.int
-    """Time since the fabric controller last polled this partition, or else since the partition started."""
+    """Time since the running fabric controller last polled this partition, or else since the partition started."""
     node_agent_paused: _builtins.bool
     """Whether this partition's node agent is paused by a signal."""
     supervisor_paused: _builtins.bool

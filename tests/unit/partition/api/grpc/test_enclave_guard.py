@@ -22,7 +22,7 @@ GOOD: list[Message] = [
     enclave_pb2.GetStatusResponse(
         state=enclave_pb2.PARTITION_STATE_QUARANTINED,
         fresh=True,
-        applied_sequence=HIGHEST,
+        applied_sequence=2**51 - 1,
         serving_count=3,
         incarnation=2**32 - 1,
         housekeeper=True,
@@ -39,7 +39,7 @@ BAD: list[Message] = [
     enclave_pb2.GetStatusResponse(state=-1),  # type: ignore[arg-type]
     enclave_pb2.GetStatusResponse(serving_count=4),
     enclave_pb2.GetStatusResponse(incarnation=2**32),
-    enclave_pb2.GetStatusResponse(applied_sequence=2**53),
+    enclave_pb2.GetStatusResponse(applied_sequence=2**51),
     health_pb2.HealthCheckRequest(service="x"),
 ]
 

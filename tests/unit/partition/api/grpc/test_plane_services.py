@@ -19,6 +19,7 @@ import pytest
 from hsm_pool import errors
 from hsm_pool.common.health.disk_reports import DiskReport
 from hsm_pool.common.health.member_health import MemberHealth
+from hsm_pool.common.health.node_condition import NodeCondition, Obstacle
 from hsm_pool.partition.api.grpc import plane_services
 from hsm_pool.partition.api.grpc.enclave_service import EnclaveService
 from hsm_pool.partition.api.grpc.plane_services import NodeService, PeerService
@@ -91,7 +92,6 @@ class Partition:
         )
         self.node_conditions = NodeConditions()
         self.peer_disks = SimpleNamespace(recent=dict)
-        self.health = SimpleNamespace(record_controller_poll=lambda: None)
         self.faults = SimpleNamespace(fault=None)
         self.key_provider = SimpleNamespace(begin=lambda: b"nonce", give=self.give)
         self.on_giving: Callable[[], None] = lambda: None
@@ -138,6 +138,13 @@ class Commands:
 @pytest.fixture
 def commands(tmp_path: Path) -> Commands:
     return Commands(tmp_path)
+
+
+@pytest.mark.parametrize("node", [1, 2])
+def test_the_controller_learns_which_node_has_an_obstacle(commands: Commands, node: int) -> None:
+    commands.partition.node_conditions.record(node, NodeCondition.HEALTHY, Obstacle("NO_SPACE", "full"))
+    status = commands.service.GetStatus(enclave_pb2.GetStatusRequest(), CALL)
+    assert (status.first_peer_blocked, status.second_peer_blocked) == (node == 1, node == 2)
 
 
 def test_commands_are_rejected_after_a_restart_command(
