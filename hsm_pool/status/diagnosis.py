@@ -17,11 +17,18 @@ from typing import Final
 
 from hsm_pool.common.network.probes import ConnectionFault
 from hsm_pool.status import decisions
-from hsm_pool.status.checks import auto_heal, content, disks, holds, nodes, partitions, regions
+from hsm_pool.status.checks import auto_heal, content, disks, histories, holds, nodes, partitions, regions
 from hsm_pool.status.findings import Code, Effect, Finding, Manual, Step, steps_of, words
 from hsm_pool.status.observations import Observations
 
-_CHECKS: Final = (*nodes.CHECKS, *disks.CHECKS, *partitions.CHECKS, *auto_heal.CHECKS, *content.CHECKS)
+_CHECKS: Final = (
+    *nodes.CHECKS,
+    *histories.CHECKS,
+    *disks.CHECKS,
+    *partitions.CHECKS,
+    *auto_heal.CHECKS,
+    *content.CHECKS,
+)
 _MAY_HIDE_DATA: Final = frozenset({Code.PROCESS_PAUSED, Code.PARTITION_UNREACHABLE, Code.PORT_UNREACHABLE})
 _WAIT: Final = (
     Step(words("mhsm status --watch"), "to see whether the pool recovers by itself:", manual=Manual.WAIT),

@@ -38,6 +38,8 @@ def inspect(pool: Pool, connection: Connection, files: Files | None = None) -> R
     """Diagnose a pool. A caller that polls can pass the result of :meth:`RecentFiles.read`."""
     rows = read_status_rows(pool, connection)
     health = redundancy.check(pool, connection, rows)
+    for node in health.foreign_members:  # its agent finds that out only when the member starts again
+        rows[node].store_disk_lost = True
     in_progress, restore = _read_activity(pool, connection, rows)
     files = files or read_files(connection)
     annotate_activation(rows, in_progress, recovers_disk=files.recovers_disk)

@@ -15,13 +15,14 @@ from hsm_pool.common.health.member_health import MemberHealth
 from hsm_pool.common.health.node_condition import CONTROLLER_SILENT_SECONDS_MAX, NodeCondition, Obstacle
 from hsm_pool.common.network.probes import ConnectionFault
 from hsm_pool.errors import MHSMError
-from hsm_pool.status import reachability, waiting_member
+from hsm_pool.status import forks, reachability, waiting_member
 from hsm_pool.status.partitions import process_state
 from hsm_pool.status.rows import PartitionStatus, serving_indexes
 from mhsm.enclave.v1 import enclave_pb2
 from mhsm.pool.v1.pool_pb2 import GetPartitionStatusRequest, HealthReport
 
 _MEMBER_PROBLEMS: Final = {
+    MemberHealth.FOREIGN: "does not belong to the pool's cluster",
     MemberHealth.NO_QUORUM: "responds, but is not in sync with a quorum",
     MemberHealth.UNREACHABLE: "does not respond",
 }
@@ -85,6 +86,10 @@ class Redundancy:
     goal_halted: bool = False
     """Whether an operator's goal has halted while automatic healing is on."""
     lost_audit_logs: Collection[int] = ()
+    foreign_members: Collection[int] = ()
+    """The nodes whose etcd member runs, but not as their member of the pool's cluster."""
+    forked: Collection[int] = ()
+    """The partitions whose history differs from the others'."""
 
     def lines(self) -> Iterator[str]:
         if self.summary:
@@ -127,6 +132,11 @@ def check(pool: Pool, connection: Connection, rows: list[PartitionStatus]) -> Re
 
 def assess(connection: Connection, rows: list[PartitionStatus], reports: _Reports) -> Redundancy:
     members = _members(connection, reports)
+    is_external = any(report.external_store for report in reports.values())
+    foreign = [each.index for each in members if each.health is MemberHealth.FOREIGN and not is_external]
+    forked = forks.forked_partitions(rows, foreign)
+    if not is_external:  # firmware of 1.9 or earlier reports a member of any cluster as healthy
+        members = [_as_foreign(each) if each.index in forked else each for each in members]
     problems = [
         Problem("store_member", member.index, f"etcd member {member.index} at {member.endpoint} {text}")
         for member in members
@@ -135,7 +145,8 @@ def assess(connection: Connection, rows: list[PartitionStatus], reports: _Report
     problems += _link_problems(rows, members, reports)
     problems += _process_problems(connection, reports)
     tolerance, summary = _tolerance(connection, rows, members, reports)
-    is_external = any(report.external_store for report in reports.values())
+    if forked:
+        tolerance, summary = 0, "0 (the partitions have different histories)"
     conditions = {
         index: NodeCondition(number)
         for report in reports.values()
@@ -159,7 +170,13 @@ def assess(connection: Connection, rows: list[PartitionStatus], reports: _Report
         stranded_members={node for report in reports.values() for node in report.stranded_members},
         goal_halted=any(report.goal_halted for report in reports.values()),
         lost_audit_logs={index for index, report in reports.items() if report.audit_log_lost},
+        foreign_members=foreign,
+        forked=forked,
     )
+
+
+def _as_foreign(member: StoreMember) -> StoreMember:
+    return replace(member, health=MemberHealth.FOREIGN) if member.health is MemberHealth.HEALTHY else member
 
 
 def _auto_heal_state(reports: _Reports) -> str | None:
@@ -177,7 +194,7 @@ def _auto_heal_state(reports: _Reports) -> str | None:
 
 
 def _members(connection: Connection, reports: _Reports) -> list[StoreMember]:
-    """Return each member in the best state that a partition observes. A worse one is the fault of a link."""
+    """Return each member in the first MemberHealth that any partition observes, because links can fail."""
     if not reports:
         return [
             StoreMember(entry.index, entry.store_endpoint, MemberHealth.UNKNOWN)

@@ -39,6 +39,7 @@ def copy_tree(target: Path) -> Path:
         else:
             target.mkdir(parents=True, exist_ok=True)
             shutil.copy(source, target / name)
+    (target / ".programs").symlink_to(ROOT / ".programs")
     return target
 
 

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.mutants.copied_tree import TESTS_SECONDS, copy_tree, mutated, run_tests
+from tests.mutants.history_mutants import EITHER_CHECK, NO_SPLIT
 from tests.mutants.mutant import Mutant, all_mutants
 from tests.mutants.verdict import is_expected
 from tests.selection import default_cases
@@ -69,6 +70,15 @@ def test_the_named_tests_pass_on_an_unchanged_copy(
     """The same control for all other mutants."""
     tests = [test for test in NAMED if test.partition("::")[0] == file]
     assert_pass_on_a_copy(tests, tree, request.config.getoption("--seed"))
+
+
+@pytest.mark.soak
+@pytest.mark.needs("etcdctl")
+@pytest.mark.parametrize("mutant", EITHER_CHECK, ids=lambda mutant: mutant.name)
+def test_either_check_prevents_a_split(mutant: Mutant, tree: Path, request: pytest.FixtureRequest) -> None:
+    """The same test fails without both checks, which is a mutant of its own."""
+    with mutated(tree, mutant):
+        assert_pass_on_a_copy([NO_SPLIT], tree, request.config.getoption("--seed"))
 
 
 @pytest.mark.longer_with_soak

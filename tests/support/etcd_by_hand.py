@@ -22,12 +22,20 @@ def etcdctl(member, *words):
 
 
 def retry(member, *words):
-    until(lambda: etcdctl(member, *words).returncode == 0, 60, lambda: str(etcdctl(member, *words)))
+    """Return the output of the first attempt that succeeds."""
+    attempts = []
+
+    def succeeds():
+        attempts.append(etcdctl(member, *words))
+        return attempts[-1].returncode == 0
+
+    until(succeeds, 60, lambda: str(attempts[-1]))
+    return attempts[-1].stdout
 
 
 def member_ids(member):
     """Return the IDs by peer URL."""
-    lines = until(lambda: etcdctl(member, "member", "list").stdout, 60, "the member list").splitlines()
+    lines = retry(member, "member", "list").splitlines()
     return {fields[3]: fields[0] for fields in (line.split(", ") for line in lines)}
 
 
@@ -55,7 +63,13 @@ def restore(snapshot, member, *, with_cluster_flags):
     ]
     with new_store(member) as store:
         shutil.rmtree(store)
-        words = ["snapshot", "restore", snapshot, f"--data-dir={store}", *(flags if with_cluster_flags else ())]
+        words = [
+            "snapshot",
+            "restore",
+            snapshot,
+            f"--data-dir={store}",
+            *(flags if with_cluster_flags else ()),
+        ]
         done = etcdctl(member, *words)
         assert done.returncode == 0, done.stderr
 

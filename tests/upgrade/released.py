@@ -51,6 +51,7 @@ VERSION_1_5 = replace(VERSION_1_0, commit="63844c22", version="1.5.0")
 VERSION_1_6 = replace(VERSION_1_0, commit="e2535436", version="1.6.0")
 VERSION_1_7 = replace(VERSION_1_0, commit="9d14b96d", version="1.7.0")
 VERSION_1_8 = replace(VERSION_1_0, commit="bb67dac1", version="1.8.0")
+VERSION_1_9 = replace(VERSION_1_0, commit="9d9ca4b0", version="1.9.0")
 RELEASES = (
     FIRST,
     WITH_VAULTS,

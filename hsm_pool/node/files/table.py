@@ -281,7 +281,9 @@ KINDS: Final = (
             *_in("nodes/N", "admission.json", "store-member.json", "enable-purge-protection", "*.replaced-*"),
             *_in("nodes/N", "partition/lock", "partition/platform-seal", "pki/cloud*", "firmware/waiting"),
             *_in("nodes/N", "partition/self-test/*", "etcd-version", "firmware-version"),
-            *_in("nodes/N", "partition/peer-disks.json", "partition/store-cluster.json", "pki/member-started"),
+            *_in(
+                "nodes/N", "partition/peer-disks.json", "partition/store-cluster.json", "pki/member-started"
+            ),
             *_in("nodes/N", "partition/last-backup", "partition/disk-copy", "pki/metrics-address"),
             "nodes/N/partition/disk-review",
             *_in("nodes/N/firmware", "self-test.txt", "failure", "installed", "verdicts.json"),

@@ -37,6 +37,7 @@ _OPTIONS: Final = (
     ("grpc.use_local_subchannel_pool", 1),
     ("grpc.http2.bdp_probe", 0),
 )
+_RESPONDING: Final = (MemberHealth.HEALTHY, MemberHealth.NO_QUORUM, MemberHealth.FOREIGN)
 _LOGGED: Final = (NodeCondition.DATA_LOST, NodeCondition.MEMBER_HUNG, NodeCondition.PARTITION_HUNG)
 
 
@@ -172,7 +173,9 @@ class ConditionWatch:
             if member_works:
                 member_is_damaged = not self._note_database()
             else:
-                member_is_damaged = self._member_files.are_damaged(member)
+                member_is_damaged = member_health == MemberHealth.FOREIGN or self._member_files.are_damaged(
+                    member
+                )
         return Facts(
             self._disk.current,
             self._local_state(partition, own),
@@ -219,7 +222,7 @@ class ConditionWatch:
         probe = self._probe(partition, self._endpoint, responds=own is not None)
         self._partition = condition_rule.observe(self._partition, probe, elapsed)
         if settings := self._settings.store_member:
-            responds = own is not None and own.member_health in {MemberHealth.HEALTHY, MemberHealth.NO_QUORUM}
+            responds = own is not None and own.member_health in _RESPONDING
             probe = self._probe(member, settings.client_url.removeprefix("https://"), responds=responds)
             self._member = condition_rule.observe(self._member, probe, elapsed)
 

@@ -14,7 +14,10 @@ from hsm_pool.status.findings import Code, Effect, Finding, Manual, Step, words
 from hsm_pool.status.observations import Observations
 from hsm_pool.status.rows import PartitionStatus
 
-_LOST: Final = "the disk of its store member is lost or outdated: the member stays down until it is replaced"
+_LOST: Final = (
+    "the data of its store member is lost, outdated or not from the pool's cluster: "
+    "the member is not used until it is replaced"
+)
 _MAJORITY: Final = 2
 _DEFRAGMENT: Final = Step(
     words("etcdctl defrag --cluster --command-timeout=120s"),
@@ -56,7 +59,8 @@ def alarms(observed: Observations) -> Iterator[Finding]:
 
 def rolled_back_store(observed: Observations) -> Iterator[Finding]:
     ahead = [row for row in observed.rows if row.ahead_of_store]
-    if not ahead or _disks_to_accept(observed):  # without a majority, the store has no data yet
+    # Without a majority, the store has no data yet. A fork has its own steps.
+    if not ahead or _disks_to_accept(observed) or observed.health.forked:
         return
     node = _newest(ahead).index
     message = (
@@ -75,7 +79,10 @@ def rolled_back_store(observed: Observations) -> Iterator[Finding]:
                 repairs.fabric(observed, f"replace {node} --yes", text, discards_data=True, manual=None),
             )
     elif len(ahead) < len(observed.rows):
-        steps = repairs.disk_recovery(observed, [node], "do not replace a partition; ")
+        loss = "its disk lacks any write that the other partitions have acknowledged since the rollback"
+        steps = repairs.disk_recovery(
+            observed, [node], f"do not replace partition {node}, but note that {loss}; "
+        )
     effect = Effect.STALE_DATA if observed.serving else Effect.ALL_CALLS_FAIL
     yield Finding(Code.STORE_ROLLED_BACK, message, effect, node, steps)
 

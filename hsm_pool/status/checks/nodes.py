@@ -257,6 +257,8 @@ def unreachable_ports(observed: Observations) -> Iterator[Finding]:
 def members(observed: Observations) -> Iterator[Finding]:
     for problem in _problems(observed, "store_member"):
         if observed.health.has_external_store:
+            if observed.health.store_members[problem.index].health is MemberHealth.FOREIGN:
+                continue  # STORE_FORKED reports it
             step = Step(text="repair the external etcd cluster", manual=Manual.REVIEW)
             yield Finding(Code.MEMBER_DOWN, problem.message, observed.node_effect, None, (step,))
             continue

@@ -72,7 +72,7 @@ def member_health(observed: Observations, node: int) -> MemberHealth:
 
 def works(observed: Observations, row: PartitionStatus) -> bool:
     """Return whether a node's partition serves, and its etcd member votes."""
-    failed = {MemberHealth.UNREACHABLE, MemberHealth.NO_QUORUM}
+    failed = {MemberHealth.UNREACHABLE, MemberHealth.NO_QUORUM, MemberHealth.FOREIGN}
     return row.can_serve and not row.store_disk_lost and member_health(observed, row.index) not in failed
 
 
@@ -85,7 +85,7 @@ def replacement(observed: Observations, node: int, text: str = "") -> tuple[Step
     """Return the steps that replace a node, or none if that is not possible or could discard newer data."""
     if not others_suffice(observed, node) or any(row.ahead_of_store for row in observed.rows):
         return ()
-    if node in observed.health.repair_obstacles:  # REPAIR_BLOCKED has the steps
+    if node in observed.health.repair_obstacles or observed.health.forked:  # their findings have the steps
         return ()
     if observed.rows[node].state == "SERVING":  # through the other etcd members
         drain = fabric(observed, f"drain {node}", text, manual=None)

@@ -96,6 +96,10 @@ CASES = {
     Code.AUDIT_UNWRITABLE: (observe({"audit_failure": "full", "audit_unwritable": True}), Manual.SPACE),
     Code.REPAIR_BLOCKED: (observe("lost member", health=Redundancy(repair_obstacles=NO_SPACE)), Manual.SPACE),
     Code.GOAL_HALTED: (observe(health=Redundancy(goal_halted=True)), "mhsm-fabric status"),
+    Code.STORE_FORKED: (
+        observe(NODES["ahead"] | {"fresh": False, "store_disk_lost": True}, health=Redundancy(forked=[0])),
+        "mhsm up --recover-from DATA_DIRECTORY/nodes/0",
+    ),
     Code.MEMBER_DOWN: (observe(machines=3, health=health("store_member")), "mhsm status"),
     Code.STORE_CORRUPT: (observe({"cause": "STORE_CORRUPT"}), "mhsm help trouble"),
     Code.STORE_ALARM: (observe(*[ALARM] * 3, health=Redundancy(has_external_store=True)), Manual.SPACE),

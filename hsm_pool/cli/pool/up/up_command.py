@@ -205,7 +205,7 @@ def _report_outage(
     from mhsm.enclave.v1.enclave_pb2 import PARTITION_STATE_LOCKED, PARTITION_STATE_PROVISIONED
 
     if start.has_lost_disk:
-        why = "this machine's node is running, but the disk of its store member is lost or outdated"
+        why = "this machine's node is running, but its store member's data is lost, outdated or foreign"
         hint = "once the other two machines run, the status shows how this one is repaired"
         _fail_unless_attached(start, Failure(why, f"{hint}\nmhsm status", UNREACHABLE))
         return

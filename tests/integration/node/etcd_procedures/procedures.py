@@ -2,25 +2,37 @@
 
 from __future__ import annotations
 
-from contextlib import contextmanager
+import signal
+from contextlib import ExitStack, contextmanager
 from functools import partial
 
 from hsm_pool.data_directory import node_settings
+from hsm_pool.node.etcd import store_member
 from tests.support import etcd_by_hand as by_hand
 from tests.support.loopback_machines import ALL, copy
 
 
 def member_of(site, index):
-    return node_settings.agent(site.directory(index), index).store_member
+    return store_member.with_binary(node_settings.agent(site.directory(index), index)).store_member
 
 
 @contextmanager
 def stopped(site):
-    """The whole pool stops, because etcd's manual says so, and an old leader would reject some of the data."""
+    """The whole pool stops, as etcd's manual says. A running leader would reject some of the data."""
     for directory in set(map(site.directory, ALL)):
         site.run(f"mhsm down --data-dir {directory}")
     yield
     site.up(*ALL)
+
+
+@contextmanager
+def intact_members_paused(site):
+    """Pause the members of nodes 0 and 1."""
+    with ExitStack() as stack:
+        for process_id in filter(None, (site.node(index).process_ids["store_member"] for index in (0, 1))):
+            site.signal_process(process_id, signal.SIGSTOP)
+            stack.callback(site.signal_process, process_id, signal.SIGCONT)
+        yield
 
 
 def restore_snapshot(site, nodes, *, with_cluster_flags):
@@ -30,7 +42,7 @@ def restore_snapshot(site, nodes, *, with_cluster_flags):
 
 
 def force_new_cluster(site, nodes, *, adds_member):
-    """etcd's manual continues by adding the other members again."""
+    """The next step in etcd's manual is to add the other members again."""
     with stopped(site):
         for index in nodes:
             member = member_of(site, index)
@@ -41,7 +53,7 @@ def force_new_cluster(site, nodes, *, adds_member):
 
 
 def remove_members(site, nodes):
-    """etcd does not remove its last member, so three nodes end like two, after the attempt."""
+    """Three nodes end like two, because etcd rejects the removal of its last member."""
     last = member_of(site, (*(set(ALL) - set(nodes)), *nodes)[0])
     ids = by_hand.member_ids(last)
     for member in (member_of(site, index) for index in reversed(nodes)):

@@ -6,7 +6,7 @@ import itertools
 import random
 import uuid
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import nullcontext
 from typing import NamedTuple
 
 import pytest
@@ -14,7 +14,7 @@ import pytest
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import KeyNotFound, KeyNotUsable, MHSMError
 from mhsm.keys.v1.keys_pb2 import KeyAttributes
-from tests.integration.node.etcd_procedures.procedures import PROCEDURES, member_of
+from tests.integration.node.etcd_procedures.procedures import PROCEDURES, intact_members_paused, member_of
 from tests.integration.status import sites
 from tests.integration.status.scripted_operator import Ending, Operator, read_findings
 from tests.support import etcd_by_hand as by_hand
@@ -41,8 +41,8 @@ def parent(tmp_path_factory):
     return tmp_path_factory.mktemp("etcd-procedures")
 
 
-def disable(client, name):
-    client.update_key(f"keys/{name}", key_attributes=KeyAttributes(enabled=False))
+def disable_key(client, _=None):
+    client.update_key("keys/revoked", key_attributes=KeyAttributes(enabled=False))
 
 
 def enter(parent, case, nodes, site):
@@ -54,7 +54,7 @@ def enter(parent, case, nodes, site):
     by_hand.retry(member_of(site, 0), "snapshot", "save", site.snapshot)
     site.create_key("latest")
     with site.client() as client:
-        disable(client, "revoked")
+        disable_key(client)
     PROCEDURES[case.procedure](site, nodes)
 
 
@@ -83,7 +83,11 @@ def at_each_partition(site, call, seconds):
 def assert_no_split(site, seconds):
     """Write at each partition, and check that none contradicts a write. Return those that acknowledged."""
     names = [f"at-{index}-{uuid.uuid4()}" for index in ALL]
-    errors = at_each_partition(site, lambda pool, index: pool.create_key(names[index], key_type="EC"), seconds)
+
+    def write(client, index):
+        client.create_key(names[index], key_type="EC", curve="P-256")
+
+    errors = at_each_partition(site, write, seconds)
     writers = [index for index in ALL if errors[index] is None]
     site.keys.update(names[index] for index in writers)
 
@@ -133,7 +137,7 @@ def run_case(parent, case, seed):
         for index in ALL:
             with site.client(index) as client:
                 assert {key.name.split("/")[1] for key in client.list_keys()} >= expected
-                with suppress() if only_snapshot_is_left else pytest.raises(KeyNotUsable):
+                with nullcontext() if only_snapshot_is_left else pytest.raises(KeyNotUsable):
                     client.sign("keys/revoked", "ES256", bytes(32))
 
 
@@ -154,7 +158,12 @@ def test_a_procedure(parent, case, seed):
 @pytest.mark.parametrize("procedure", ["restore", "force-new-cluster"])
 def test_no_split(parent, procedure):
     """Either check prevents the split by itself, so tests/mutants runs this test without each of them."""
-    case = Case("OneMachine", procedure, 1)
-    with prepared(parent, case) as site:
-        enter(parent, case, [2], site)
-        assert 2 in assert_no_split(site, seconds=15)
+    with sites.prepared(parent, sites.OneMachine, attended=False) as site:
+        site.start()
+        site.create_key("revoked")
+        site.snapshot = site.home / "snapshot.db"
+        by_hand.retry(member_of(site, 0), "snapshot", "save", site.snapshot)
+        PROCEDURES[procedure](site, [2])
+        with intact_members_paused(site):  # partition 2 can then reach only its own node's member
+            errors = at_each_partition(site, disable_key, seconds=10)
+        assert None not in errors, "a partition has acknowledged a write without two of the pool's members"

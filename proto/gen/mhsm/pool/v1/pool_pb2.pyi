@@ -174,7 +174,9 @@ class HealthReport(_message.Message):
         endpoint: _builtins.str
         """Its client endpoint, as host:port."""
         health: _builtins.str
-        """"HEALTHY" if it completes a linearizable read, "NO_QUORUM" if it only responds, or "UNREACHABLE"."""
+        """"HEALTHY" if it completes a linearizable read, "NO_QUORUM" if it only responds, "FOREIGN" if it does not
+        belong to the pool's cluster, or "UNREACHABLE".
+        """
         def __init__(
             self,
             *,
