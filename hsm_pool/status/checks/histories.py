@@ -54,6 +54,8 @@ def _steps(observed: Observations, node: int) -> tuple[Step, ...]:
         text = "a recovery keeps the writes of only one side, so recover each side in a pool of its own; "
         return repairs.disk_recovery(observed, (row.index for row in observed.rows), text)
     source = f"DATA_DIRECTORY/nodes/{node}" if observed.is_one_machine else f"DIRECTORY_OF_MACHINE_{node}"
+    if observed.health.has_external_store:  # the directory then supplies only the settings
+        source += " --recover-from ETCD_SNAPSHOT"
     keep = (
         f"to keep the writes of partition {node}, recover its disk in a separate pool. Copy the keys that "
         "only that pool has, and repeat its revocations here:"
