@@ -370,6 +370,15 @@ TOKEN_KEYS_RENEWAL_SECONDS: Final = 300.0
 TOKEN_KEYS_SECONDS_MAX: Final = 3600.0
 """How long cached issuer keys are trusted while the issuer is unreachable."""
 
+KEY_SET_CHECK_SECONDS: Final = 1.0
+"""How often the supervisor reads the owner's key sets and CA files, and a partition its key set files."""
+
+KEY_SET_GRACE_SECONDS: Final = 5.0
+"""How long a copy outlasts an owner's file that is missing or invalid, as it may be while it is replaced."""
+
+NAMED_FILE_BYTES_MAX: Final = 4 * 1024 * 1024
+"""Maximum size of a key set or PEM file that a setting names. A CA file can be a system's whole bundle."""
+
 TOKEN_KEYS_FETCH_SECONDS: Final = 2.0
 
 TOKEN_KEYS_REMOTE_FETCH_SECONDS: Final = 10.0

@@ -22,10 +22,11 @@ from hsm_pool.common.files.atomic_write import remove_temporary_files, write_ato
 from hsm_pool.common.files.regular_files import read_own_file, set_directory_owner
 from hsm_pool.common.process import interpreter
 from hsm_pool.data_directory.pool_files import DirectoryRefused, pool_settings
+from hsm_pool.partition.sandbox.node_paths import FETCHED_KEY_SET
 
 POOL_FIELD: Final = "issuer_keys"
 """The field of pool.json that holds a :class:`KeySource`."""
-DIRECTORY: Final = "issuer-keys"
+DIRECTORY: Final = FETCHED_KEY_SET.parent.name
 _DISCOVERY_PATH = "/.well-known/openid-configuration"
 _URL_LENGTH_MAX = 2_048
 _ERROR_BYTES_MAX = 4_096
@@ -91,7 +92,7 @@ class KeyCache:
     def __init__(self, data_directory: Path) -> None:
         self._data_directory = data_directory
         self.directory = data_directory / DIRECTORY
-        self.keys_file = self.directory / "keys.json"
+        self.keys_file = data_directory / FETCHED_KEY_SET
         self._error_file = self.directory / "error.txt"
 
     def prepare(self, source: KeySource) -> list[str]:
@@ -100,18 +101,13 @@ class KeyCache:
         Call this before any process of the pool starts.
 
         Raises:
-            OSError: The directory cannot be written, or the CA file cannot be read.
+            OSError: The directory cannot be written.
         """
         self.directory.mkdir(exist_ok=True)
         remove_temporary_files(self.directory)
         self.expire()
         self.set_error("")
-        arguments = asdict(source)
-        if source.ca_file:  # the fetcher's user may be unable to read the original
-            copy = self.directory / "ca.pem"
-            write_atomically(copy, Path(source.ca_file).read_bytes(), _PUBLIC)
-            arguments["ca_file"] = str(copy)
-        options = ["--data-dir", str(self._data_directory), "--source", json.dumps(arguments)]
+        options = ["--data-dir", str(self._data_directory), "--source", json.dumps(asdict(source))]
         return interpreter.module_command("hsm_pool.identity.issuer_key_fetcher", *options)
 
     def give_to(self, user: int) -> None:

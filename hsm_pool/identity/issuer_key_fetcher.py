@@ -27,6 +27,7 @@ from hsm_pool.identity.issuer_key_cache import KeyCache, KeySource, check_url
 from hsm_pool.partition.tokens.issuer_keys import KeysUnavailable, parse_key_set
 
 _QUOTED_LENGTH_MAX = 200
+_NO_KEYS = "the key set has no RSA (2048 bits or more) or P-256 signing key"
 _log = structlog.get_logger()
 
 
@@ -63,23 +64,36 @@ def refresh(source: KeySource, cache: KeyCache) -> float:
 
 def _update(source: KeySource, cache: KeyCache) -> None:
     url = source.url or _discover(source)
-    content = _get(url, source.ca_file)
+    content = _get(url, source.ca_file, limits.TOKEN_KEYS_REMOTE_FETCH_SECONDS)
+    has_keys = _has_keys(url, content)
+    cache.store(content)  # even without a usable key: the issuer has withdrawn the previous ones
+    if not has_keys:
+        raise FetchFailed(f"{url}: {_NO_KEYS}")
+
+
+def error_of(url: str, ca_file: str) -> str:
+    """Fetch a key set as a partition does, and return why that fails, or "". Call it on the main thread."""
     try:
-        keys = parse_key_set(content)
+        has_keys = _has_keys(url, _get(url, ca_file, limits.TOKEN_KEYS_FETCH_SECONDS))
+    except FetchFailed as failed:
+        return str(failed)
+    return "" if has_keys else f"{url}: {_NO_KEYS}"
+
+
+def _has_keys(url: str, content: bytes) -> bool:
+    try:
+        return bool(parse_key_set(content))
     except KeysUnavailable:
         raise FetchFailed(
             f"{url}: the response is not a JSON key set with at most {limits.TOKEN_KEYS_MAX} keys"
         ) from None
-    cache.store(content)  # even without a usable key: the issuer has withdrawn the previous ones
-    if not keys:
-        raise FetchFailed(f"{url}: the key set has no RSA (2048 bits or more) or P-256 signing key")
 
 
 def _discover(source: KeySource) -> str:
     """Return the ``jwks_uri`` of the issuer's configuration (OpenID Connect Discovery 1.0, section 4)."""
     url = source.first_url
     try:
-        document = json.loads(_get(url, source.ca_file))
+        document = json.loads(_get(url, source.ca_file, limits.TOKEN_KEYS_REMOTE_FETCH_SECONDS))
         issuer, keys_url = document["issuer"], document["jwks_uri"]
     except (ValueError, KeyError, TypeError, RecursionError):
         raise FetchFailed(
@@ -93,8 +107,7 @@ def _discover(source: KeySource) -> str:
         raise FetchFailed(f"{url}: invalid OpenID configuration: {error}") from None
 
 
-def _get(url: str, ca_file: str) -> bytes:
-    seconds = limits.TOKEN_KEYS_REMOTE_FETCH_SECONDS
+def _get(url: str, ca_file: str, seconds: float) -> bytes:
     try:
         with _time_limit(url, seconds), issuer_server.opener(ca_file).open(url) as response:
             content: bytes = response.read(limits.TOKEN_KEYS_BYTES_MAX + 1)

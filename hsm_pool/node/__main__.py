@@ -15,11 +15,12 @@ from hsm_pool.common import settings as settings_module
 from hsm_pool.common.process import open_files
 from hsm_pool.common.settings import NodeSettings, PartitionSettings
 from hsm_pool.node.etcd import store_member
+from hsm_pool.node.files import start_settings
 from hsm_pool.node.forking import idle_forks
-from hsm_pool.node.node_agent import agent, repair_obstacles
+from hsm_pool.node.node_agent import agent
 from hsm_pool.node.process_control import processes
 from hsm_pool.node.process_control.ownership import NodeUsers
-from hsm_pool.partition.sandbox import confinement, hardening, system_calls
+from hsm_pool.partition.sandbox import confinement, hardening, node_paths, system_calls
 
 fast_imports.finish_imports()
 
@@ -47,13 +48,13 @@ def main() -> int:
     other_members = partition.store.endpoints[1:]
     agent.run(
         settings,
-        lambda: agent.partition_command(settings),
+        lambda: agent.partition_command(start_settings.prepare(settings)),
         users,
         held,
         other_members,
         idle_fork,
         partition.node_endpoint,
-        repair_obstacles.identity_files(settings, partition),
+        node_paths.find(node_paths.Purpose.NEEDED_TO_START, partition, settings),
     )
     return 0
 

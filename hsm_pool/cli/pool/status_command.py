@@ -30,7 +30,7 @@ from hsm_pool.client.pool import Pool
 from hsm_pool.common import durations, held_faults
 from hsm_pool.common.health import etcd_versions
 from hsm_pool.data_directory import pool_files
-from hsm_pool.identity import issuer_key_cache
+from hsm_pool.identity import issuer_key_cache, loopback_key_sets
 from hsm_pool.node.process_control import process_facts
 from hsm_pool.status import restores
 from hsm_pool.status.inspection import RecentFiles, Report, inspect
@@ -153,6 +153,7 @@ def _document(connection: Connection, report: Report) -> dict[str, Any]:
     outage = report.outage and asdict(report.outage) | {"next": advice.commands(connection, report)}
     only_if_present = {
         "issuer_keys": keys,
+        "key_set_failures": loopback_key_sets.failures(Path(connection.data_directory)),
         "outage": outage,
         "firmware_problems": observed.files.firmware.problems,
         "disabled_hardening": connection.disabled_hardening,
@@ -202,6 +203,7 @@ def _lines(connection: Connection, report: Report, *, verbose: bool) -> Iterator
         yield from strict_options.status_lines(_strict_rules(rows))
         if keys := issuer_key_cache.status(Path(connection.data_directory)):
             yield issuer_key_cache.describe(keys)
+        yield from loopback_key_sets.failures(Path(connection.data_directory))
     if observed.regions.regions:
         from hsm_pool.cli.testing import region_commands  # slow: it imports the cloud's client
 

@@ -11,6 +11,7 @@ from typing import Any, Final, NamedTuple
 
 from hsm_pool.client.backups import MANIFEST, STARTED, UNREADABLE
 from hsm_pool.client.locations import was_written
+from hsm_pool.common.network import trusted_cas
 from hsm_pool.common.network.addresses import is_ip_address
 from hsm_pool.errors import InvalidField, KeyExists
 
@@ -56,6 +57,7 @@ class BlobFolder:
                 address.account_url,
                 address.container,
                 credential,
+                session=_session(ca_file),
                 connection_verify=ca_file,
                 proxies={"https": proxy_url} if proxy_url else None,
                 permit_redirects=False,  # only the URL's own host has been checked
@@ -176,6 +178,24 @@ def _invalid_url(requirement: str) -> InvalidField:
     return InvalidField(
         f"storageResourceUri must be a blob container URL {requirement}", field="storageResourceUri"
     )
+
+
+def _session(ca_file: str) -> Any:
+    """Return an HTTP session with our own TLS context, because urllib3's depends on the version of Python."""
+    import requests  # slow to import; the Azure library needs it too
+
+    context = trusted_cas.client_context(ca_file)
+
+    class Adapter(requests.adapters.HTTPAdapter):
+        def init_poolmanager(self, *arguments: Any, **options: Any) -> None:
+            super().init_poolmanager(*arguments, **options, ssl_context=context)
+
+        def proxy_manager_for(self, proxy: str, **options: Any) -> Any:
+            return super().proxy_manager_for(proxy, **options, ssl_context=context)
+
+    session = requests.Session()
+    session.mount("https://", Adapter())
+    return session
 
 
 @contextmanager

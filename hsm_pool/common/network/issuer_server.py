@@ -7,6 +7,7 @@ import ssl
 import urllib.request
 from typing import Any, Final
 
+from hsm_pool.common.network import trusted_cas
 from hsm_pool.common.settings import Identity, PartitionSettings
 
 _FAILOVER_SECONDS: Final = 2.0
@@ -26,7 +27,7 @@ def opener(
 
     ``failover`` shortens the timeout for connecting, for a caller that has another machine to try.
     """
-    context = ssl.create_default_context(cafile=ca_file)
+    context = trusted_cas.client_context(ca_file)
     if identity:
         context.load_cert_chain(identity.certificate_file, identity.key_file)
     handler = _FailoverHandler if failover else urllib.request.HTTPSHandler

@@ -283,7 +283,7 @@ KINDS: Final = (
             *_in("nodes/N", "partition/self-test/*", "etcd-version", "firmware-version"),
             *_in("nodes/N", "partition/peer-disks.json", "pki/member-started"),
             *_in("nodes/N", "partition/last-backup", "partition/disk-copy", "pki/metrics-address"),
-            "nodes/N/partition/disk-review",
+            *("nodes/N/partition/disk-review", "nodes/N/start-settings.json", "policy/key-sets/*"),
             *_in("nodes/N/firmware", "self-test.txt", "failure", "installed", "verdicts.json"),
             *_in("token-issuer", "*.pem", "azure-policy.json", "courier-credential", "private-network"),
             *("token-issuer/downloads/*", "fabric/status.json", "fabric/journal*", "link/report.json"),

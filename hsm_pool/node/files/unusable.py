@@ -21,6 +21,8 @@ from hsm_pool.identity import issuer_key_cache
 from hsm_pool.node.files import damage, table
 from hsm_pool.node.files.damage import Damage
 from hsm_pool.node.files.table import Kind, Recovery
+from hsm_pool.partition.sandbox import node_paths
+from hsm_pool.partition.sandbox.node_paths import Purpose
 
 TOKEN_ISSUER_FILE: Final = Kind(Recovery.REQUIRED, ())
 ATTESTATION_AUTHORITY_FILE: Final = Kind(Recovery.REQUIRED, (), otherwise="get it from the authority")
@@ -33,7 +35,6 @@ _FIRMWARE_FLOOR: Final = Kind(
 )
 """A floor that is too high is never reissued, because it may be correct and the firmware too old (G5)."""
 _FIRMWARE_ROOT: Final = Kind(Recovery.REQUIRED, (), otherwise="copy the same file from another node")
-_FILE_BYTES_MAX: Final = 4 * limits.TOKEN_KEYS_BYTES_MAX
 _Check = Callable[[bytes], str]
 """Returns why the content of a file is invalid, or ""."""
 
@@ -51,45 +52,37 @@ def named_files(directory: Path) -> list[Damage]:
     named: dict[str, tuple[Kind, _Check]] = {}
     with suppress(OSError, ValueError, DirectoryRefused):  # damage.find reports the settings themselves
         for partition in node_settings.partitions(directory):
-            named |= {file: (kind, check) for file, kind, check in _named_by(partition, directory)}
+            named |= _named_by(partition)
         if (source := issuer_key_cache.stored_source(directory)) and source.ca_file:
             named[source.ca_file] = (TOKEN_ISSUER_FILE, _certificates_error)
     for file, (kind, check) in named.items():
-        problem, error = _inspect(Path(file), check)
+        problem, error = _inspect(directory, file, check)
         if problem:
             found.append(Damage(directory, file, problem, kind, kind.recovery, error))
     return found
 
 
-def _named_by(partition: PartitionSettings, directory: Path) -> Iterator[tuple[str, Kind, _Check]]:
-    fetched_copy = issuer_key_cache.KeyCache(directory).keys_file  # the status reports its own errors
-    for issuer in partition.issuers:
-        kind = TOKEN_ISSUER_FILE if issuer is partition.tokens else ATTESTATION_AUTHORITY_FILE
-        if "://" not in issuer.keys and Path(issuer.keys) != fetched_copy:
-            yield issuer.keys, kind, _key_set_error
-        if issuer.keys_ca_file and not _is_pools_own(issuer.keys_ca_file, directory):
-            yield issuer.keys_ca_file, kind, _certificates_error
-    if not partition.store.member_peer_urls:
-        identity = partition.store.identity
-        yield identity.ca_file, EXTERNAL_STORE_FILE, _certificates_error
-        yield identity.certificate_file, EXTERNAL_STORE_FILE, _certificates_error
-        yield identity.key_file, EXTERNAL_STORE_FILE, _private_key_error
+def _named_by(partition: PartitionSettings) -> dict[str, tuple[Kind, _Check]]:
+    checks = {
+        Purpose.TOKEN_KEY_SET: (TOKEN_ISSUER_FILE, _key_set_error),
+        Purpose.TOKEN_CA: (TOKEN_ISSUER_FILE, _certificates_error),
+        Purpose.AUTHORITY_KEY_SET: (ATTESTATION_AUTHORITY_FILE, _key_set_error),
+        Purpose.AUTHORITY_CA: (ATTESTATION_AUTHORITY_FILE, _certificates_error),
+        Purpose.EXTERNAL_STORE_CERTIFICATE: (EXTERNAL_STORE_FILE, _certificates_error),
+        Purpose.EXTERNAL_STORE_KEY: (EXTERNAL_STORE_FILE, _private_key_error),
+    }
+    return {file: checks[each] for file, each in node_paths.with_purposes(partition) if each in checks}
 
 
-def _is_pools_own(file: str, directory: Path) -> bool:
-    path = Path(file)
-    return path.is_relative_to(directory) and table.kind_of(str(path.relative_to(directory))) is not None
-
-
-def _inspect(path: Path, check: _Check) -> tuple[str, str]:
+def _inspect(directory: Path, name: str, check: _Check) -> tuple[str, str]:
     """Return a Damage's ``problem`` and ``error``. The owner's file may be a symbolic link."""
     try:
-        content = read_regular_file(Path(os.path.realpath(path)), _FILE_BYTES_MAX)
+        content = read_regular_file(Path(os.path.realpath(directory / name)), limits.NAMED_FILE_BYTES_MAX)
     except (FileNotFoundError, NotADirectoryError):
         return "missing", ""
-    except PermissionError:
-        return "", ""  # the pool may run as another user
     except OSError as error:
+        if isinstance(error, PermissionError) and directory.stat().st_uid != os.geteuid():
+            return "", ""  # the pool runs as another user
         return "damaged", str(error.strerror)
     if not content:
         return "empty", ""
@@ -160,7 +153,7 @@ def _firmware_roots(directory: Path) -> Iterator[Damage]:
     for name in table.existing(directory, ["nodes/N/firmware/root.json"]):
         from hsm_pool.node.files import firmware_root
 
-        _, error = _inspect(directory / name, firmware_root.error_in)
+        _, error = _inspect(directory, name, firmware_root.error_in)
         if error:
             kind = _FIRMWARE_ROOT
             yield Damage(directory, name, "damaged", kind, kind.recovery, error, is_edited=False)

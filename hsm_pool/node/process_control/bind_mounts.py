@@ -14,6 +14,7 @@ from __future__ import annotations
 import ctypes
 import os
 from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
@@ -53,10 +54,35 @@ def refresh_mounts() -> None:
         return
     if _libc.setns(_mount_state.outside, _NEW_NAMESPACE):
         raise PathNotReachable(f"the original mount namespace ({os.strerror(ctypes.get_errno())})")
-    os.fchdir(_mount_state.root)
-    os.chroot(".")
-    os.chdir("/")
+    _change_root(_mount_state.root)
     expose_paths(_mount_state.needed)
+
+
+@contextmanager
+def original_view() -> Iterator[None]:
+    """Resolve paths in the block as they are outside the mounts. The process must be single-threaded.
+
+    A path relative to the original root is not enough, because it may lead through an absolute link.
+    """
+    if _mount_state is None:
+        yield
+        return
+    root, current = (os.open(path, os.O_PATH | os.O_CLOEXEC) for path in ("/", "."))
+    try:
+        _change_root(_mount_state.root)
+        yield
+    finally:
+        try:
+            _change_root(root)
+        finally:
+            os.fchdir(current)
+            os.close(root)
+            os.close(current)
+
+
+def _change_root(descriptor: int) -> None:
+    os.fchdir(descriptor)
+    os.chroot(".")
 
 
 def expose_paths(needed: Iterable[Path]) -> None:

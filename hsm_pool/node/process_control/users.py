@@ -30,6 +30,8 @@ from hsm_pool.node.process_control import installation, ownership
 from hsm_pool.node.process_control.bind_mounts import PathNotReachable, expose_paths
 from hsm_pool.node.process_control.ownership import NodeUsers
 from hsm_pool.node.process_control.processes import RunAs, with_parent_death_signal
+from hsm_pool.partition.sandbox import node_paths
+from hsm_pool.partition.sandbox.node_paths import Purpose
 
 _SEARCHABLE = 0o711
 _PRIVATE = 0o700
@@ -132,13 +134,7 @@ def _external_paths(etcd: str, partitions: Sequence[PartitionSettings]) -> Itera
     if etcd:
         yield Path(etcd)
     for partition in partitions:
-        store = partition.store.identity
-        yield from map(Path, (store.certificate_file, store.key_file, store.ca_file))
-        if partition.firmware:
-            yield Path(partition.firmware.repository)
-        for issuer in partition.issuers:
-            files = (issuer.keys, issuer.keys_ca_file)
-            yield from (Path(file) for file in files if file and "://" not in file)
+        yield from map(Path, node_paths.find(Purpose.EXTERNAL_STORE | Purpose.FIRMWARE_REPOSITORY, partition))
 
 
 def _find_id_conflict(users: Users) -> str:

@@ -71,6 +71,7 @@ class Supervisor:
                 return 1
             rotate_log_if_full(self._directory, "supervisor")
             self._files.update_policy_directory()
+            self._pool.key_sets.update()
             changed |= self._apply_region_controls()
             if self._pool.cloud:
                 self._pool.cloud.reconcile()

@@ -12,6 +12,7 @@ from hsm_pool import limits
 from hsm_pool.client.waiting import wait_until
 from hsm_pool.common import logs
 from hsm_pool.common.held_faults import must_stay_dead
+from hsm_pool.limits import KEY_SET_CHECK_SECONDS
 from hsm_pool.node.etcd import store_member
 from hsm_pool.node.files import damage
 from hsm_pool.node.forking.idle_forks import IdleFork
@@ -28,7 +29,6 @@ from hsm_pool.node.supervisor.start_order import StartOrder
 _STOP_SECONDS = 15.0
 _KILL_SECONDS = 5.0
 _KILL_POLL_SECONDS = 0.02
-_WAIT_SECONDS_MAX = 5.0
 _READ_BYTES = 64 * 1024
 
 _log = logs.ProblemLogger()
@@ -86,7 +86,7 @@ class PoolProcesses:
     def wait(self) -> bool:
         """Wait for a signal, an agent's report or the next start. Return whether a report arrived."""
         shared_port = self._pool.shared_port
-        longest = self._start_order.wait_seconds(CHECK_SECONDS if shared_port else _WAIT_SECONDS_MAX)
+        longest = self._start_order.wait_seconds(CHECK_SECONDS if shared_port else KEY_SET_CHECK_SECONDS)
         reported = False
         for key, _ in self._selector.select(next_wait_seconds(self._children(), longest)):
             if key.fd == self._signals.reader:

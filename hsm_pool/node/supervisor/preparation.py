@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -32,6 +31,7 @@ from hsm_pool.node.process_control import users as users_module
 from hsm_pool.node.process_control.users import NotSeparated, Users
 from hsm_pool.node.provisioning import ports
 from hsm_pool.node.provisioning.machines import REST_URL, remote_entry
+from hsm_pool.node.supervisor.key_set_copies import KeySetCopies, certificates_in
 from hsm_pool.node.supervisor.shared_port import SharedPort
 from hsm_pool.partition.crypto import secret_memory
 from hsm_pool.pkcs11 import pins
@@ -60,6 +60,7 @@ class PreparedPool:
     cloud_settings: CloudSettings
     issuer: DevelopmentIssuer | None
     key_fetcher_command: list[str] | None
+    key_sets: KeySetCopies
 
     def url(self, rest: RestSettings) -> str:
         """Return the URL of the name or port that all partitions share, or else of the port in ``rest``."""
@@ -100,6 +101,9 @@ def prepare(directory: Path) -> PreparedPool:
     ports.reserve_stored(directory)
     cloud = LocalCloud(directory, partitions[0]) if cloud_settings.is_supported(directory) else None
     key_source = stored_source(directory)
+    key_sets = KeySetCopies(directory, partitions, key_source.ca_file if key_source else "")
+    if key_source and key_source.ca_file:
+        key_source = replace(key_source, ca_file=str(key_sets.copy_of(key_source.ca_file)))
     key_fetcher_command = KeyCache(directory).prepare(key_source) if key_source else None
 
     # This assigns the files created above to their users. Its mounts can hide files outside the pool.
@@ -124,6 +128,7 @@ def prepare(directory: Path) -> PreparedPool:
         cloud_settings=stored_cloud,
         issuer=issuer,
         key_fetcher_command=key_fetcher_command,
+        key_sets=key_sets,
     )
 
 
@@ -144,11 +149,7 @@ def _pass_on_trusted_cas(copy: Path) -> dict[str, str]:
     source = Path(os.environ.get("SSL_CERT_FILE", ""))
     if not (os.access(source, os.R_OK) and source.is_file()):
         return {}
-    # A PEM file can also contain a private key.
-    certificates = re.findall(
-        rb"-----BEGIN CERTIFICATE-----[^-]*+-----END CERTIFICATE-----", source.read_bytes()
-    )
-    write_atomically(copy, b"\n".join([*certificates, b""]), 0o644)
+    write_atomically(copy, certificates_in(source.read_bytes()), 0o644)
     return {"SSL_CERT_FILE": str(copy)}
 
 

@@ -25,6 +25,7 @@ from hsm_pool.common.settings import (
     PaymentSettings,
 )
 from hsm_pool.partition.backup.disk_copy import Damaged
+from hsm_pool.partition.sandbox import node_paths
 from mhsm.record.v1 import record_pb2
 
 FORMAT: Final = 1
@@ -56,6 +57,7 @@ def access_settings(
     """
 
     def keys_from(location: str, prefix: str) -> str:
+        location = node_paths.original_of(location, node_paths.copies_directory(settings))
         return f"{prefix} with keys from {describe_location(location, copies)}" if with_paths else ""
 
     issuer = NONE
@@ -139,7 +141,7 @@ def _yes_or_no(value: bool) -> str:
 
 def describe_location(path: str, copies: Mapping[str, str] | None = None) -> str:
     path = (copies or {}).get(path, path)
-    if Path(path).match("issuer-keys/keys.json"):
+    if Path(path).match(str(node_paths.FETCHED_KEY_SET)):
         return "the pool's cache"
     if Path(path).match(f"{COPIES}/*/*"):
         return f"the pool's own {Path(path).name}"

@@ -1,8 +1,9 @@
 """The public keys of a token issuer (JWKS, RFC 7517), fetched when they are needed.
 
-A token with an unknown key ID may mean that the issuer has rotated its keys, so it triggers a refresh.
-Refreshes happen at most once every few seconds, however many such tokens arrive. If the keys cannot be
-refreshed for too long, they are no longer trusted.
+A file is read again if it is used a second later. A URL is fetched again after some minutes, or for a token
+with an unknown key ID, which may mean that the issuer has rotated its keys. That happens at most once every
+few seconds, however many such tokens arrive. If the keys cannot be refreshed for too long, they are no longer
+trusted.
 """
 
 from __future__ import annotations
@@ -40,18 +41,25 @@ class IssuerKeys:
         self._source = source
         self._ca_file = ca_file
         self._clock = clock
+        self._is_url = source.startswith("https://")
+        self._renewal_seconds = limits.TOKEN_KEYS_RENEWAL_SECONDS
+        self._pause_seconds = limits.TOKEN_KEYS_PAUSE_SECONDS
+        if not self._is_url:
+            self._renewal_seconds = self._pause_seconds = limits.KEY_SET_CHECK_SECONDS
+        self._content: bytes | None = None
         self._keys: dict[str, IssuerKey] = {}
+        self._changed_at = float("-inf")
         self._fetched_at = float("-inf")
         self._tried_at = float("-inf")
         self._lock = threading.Lock()
 
     def age(self) -> tuple[float, bool]:
-        """Return the time at which the keys were fetched, and whether they are not yet due for a refresh.
+        """Return the time at which the keys last changed, and whether they are not yet due for a refresh.
 
         Cached token verification results must not be used once the keys are due for a refresh.
         """
-        fetched_at = self._fetched_at
-        return fetched_at, self._clock() - fetched_at <= limits.TOKEN_KEYS_RENEWAL_SECONDS
+        is_current = self._clock() - self._fetched_at <= self._renewal_seconds
+        return self._changed_at, is_current  # read last, because a refresh sets it first
 
     def find(self, key_id: str) -> IssuerKey:
         """Return the key with this ID, refreshing the key set if the ID is unknown or the set is old.
@@ -61,7 +69,7 @@ class IssuerKeys:
             PartitionStarting: The keys have never been fetched, or could not be refreshed for too long.
         """
         age = self._clock() - self._fetched_at
-        if key_id not in self._keys or age > limits.TOKEN_KEYS_RENEWAL_SECONDS:
+        if key_id not in self._keys or age > self._renewal_seconds:
             self._renew()
         if self._clock() - self._fetched_at > limits.TOKEN_KEYS_SECONDS_MAX:
             # The token may be valid: another partition, or this one shortly, may be able to verify it.
@@ -74,18 +82,21 @@ class IssuerKeys:
     def _renew(self) -> None:
         """Fetch the keys, unless that was tried very recently. On failure, keep the old keys."""
         with self._lock:
-            if self._clock() - self._tried_at < limits.TOKEN_KEYS_PAUSE_SECONDS:
+            if self._clock() - self._tried_at < self._pause_seconds:
                 return
             self._tried_at = self._clock()
             try:
-                self._keys = parse_key_set(self._read())
+                content = self._read()
+                if content != self._content:
+                    self._keys = parse_key_set(content)
+                    self._content, self._changed_at = content, self._clock()
                 self._fetched_at = self._clock()
             except KeysUnavailable:
                 return
 
     def _read(self) -> bytes:
         try:
-            if self._source.startswith("https://"):
+            if self._is_url:
                 return self._fetch()
             with Path(self._source).open("rb") as stream:
                 return stream.read(limits.TOKEN_KEYS_BYTES_MAX + 1)
@@ -106,6 +117,12 @@ def parse_key_set(content: bytes) -> dict[str, IssuerKey]:
         KeysUnavailable: The key set is malformed or too large.
     """
     return {entry["kid"]: key for entry in _entries(content) if _has_id(entry) and (key := _key(entry))}
+
+
+def public_key_set(content: bytes) -> bytes:
+    """Return a JWKS with only the public parts of the supported signing keys. Raise KeysUnavailable."""
+    keys = [key.as_dict(private=False, kid=key_id) for key_id, key in parse_key_set(content).items()]
+    return json.dumps({"keys": keys}, separators=(",", ":")).encode()
 
 
 def error_in(content: bytes) -> str:

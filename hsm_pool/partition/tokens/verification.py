@@ -97,7 +97,7 @@ class TokenVerifier:
         """Return the caller's identity for a token that was verified earlier, looked up by the token's hash.
 
         ``digest`` is the result of :func:`token_digest`. Return None if the token is not in the cache or has
-        expired, or if the issuer's keys have since been refreshed or are due for a refresh.
+        expired, or if the issuer's keys have since changed or are due for a refresh.
         """
         cached = self._cache.get((digest, service))
         if cached is None or cached[1].expires_at <= self._now():
@@ -110,7 +110,7 @@ class TokenVerifier:
         Raises:
             Unauthenticated: The token is invalid, has the wrong audience or has malformed principal claims.
         """
-        fetched_at, _ = self._keys.age()
+        changed_at, _ = self._keys.age()
         claims = verified_claims(token, self._keys, self.settings.issuer, self._now())
         if not self._any_audience:
             self._check_audience(claims, service)
@@ -141,10 +141,10 @@ class TokenVerifier:
             policy_exempt=self._any_audience and claims.get(POLICY_EXEMPT_CLAIM) is True,
             is_provisional=PROVISIONAL in claims,
         )
-        if self._keys.age() == (fetched_at, True):  # otherwise the keys changed during verification
+        if self._keys.age() == (changed_at, True):  # otherwise the keys changed during verification
             if len(self._cache) >= _CACHED_MAX:
                 self._cache.clear()
-            self._cache[token_digest(token), service] = (fetched_at, bearer)
+            self._cache[token_digest(token), service] = (changed_at, bearer)
         return bearer
 
     def _check_audience(self, claims: dict[str, Any], service: Service | None) -> None:

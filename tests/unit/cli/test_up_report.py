@@ -13,7 +13,6 @@ from click.testing import CliRunner
 from hsm_pool.cli.common.options import data_directory_option
 from hsm_pool.cli.pool.up import up_report
 from hsm_pool.cli.pool.up.pool_start import PoolStart
-from hsm_pool.node.provisioning.layout import ExternalIssuer, NewPool, provision
 from mhsm.enclave.v1 import enclave_pb2
 
 
@@ -48,21 +47,3 @@ def test_suggestions_repeat_the_data_directory_where_it_is_an_option(
         f"next: mhsm run{option} -- COMMAND",
         f"next: mhsm env{option} --proxy",
     ]
-
-
-@pytest.mark.parametrize(
-    ("keys", "warnings"),
-    [("{}/jwks.json", 1), ("{}/link/jwks.json", 1), ("{}/keys/jwks.json", 0), ("https://keys.example/", 0)],
-)
-def test_warning_if_the_directory_of_an_issuers_keys_contains_the_pool(
-    tmp_path, monkeypatch, capsys, keys, warnings
-):
-    pool = tmp_path / "pool"
-    (tmp_path / "link").symlink_to(tmp_path)
-    issuer = ExternalIssuer("https://issuer.example/tenant/", "audience", keys.format(tmp_path))
-    provision(pool, NewPool(attended=False, recoverable_days=90, etcd_binary="/usr/bin/etcd", tokens=issuer))
-    connection = SimpleNamespace(partitions=[], rest=None, gateway=None, payment=None)
-    monkeypatch.setattr(up_report, "load_connection", lambda _: connection)
-    with click.Context(click.Command("up")):
-        up_report.report_started(pool, [], PoolStart(pool), created=True, as_json=True)
-    assert capsys.readouterr().err.count("give that file its own directory") == warnings

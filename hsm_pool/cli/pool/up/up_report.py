@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -15,7 +14,7 @@ from hsm_pool.cli.pool.up import pool_start
 from hsm_pool.cli.security_domain.ceremony_progress import download_command
 from hsm_pool.client.connection import load_connection
 from hsm_pool.common.network import metrics_address
-from hsm_pool.data_directory import cloud_settings, node_settings
+from hsm_pool.data_directory import cloud_settings
 from hsm_pool.data_directory.pool_files import node_directory, recovers_disk
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.provisioning import ports
@@ -83,7 +82,6 @@ def report_started(
         next_steps = f"{_quarantine_steps(directory)}\nmhsm status{option}"
     else:
         _warn_about_other_firmware(directory)
-    _warn_about_issuer_directories(directory)
     for warning in start.warnings:
         warn(warning)
     report(
@@ -143,23 +141,6 @@ def _warn_about_other_firmware(directory: Path) -> None:
                 f"the pool in {pool} still runs firmware version {version}, which was not built "
                 f"from the installed mhsm {__version__}; to upgrade it, run mhsm firmware release, then "
                 "mhsm-fabric patch"
-            )
-
-
-def _warn_about_issuer_directories(directory: Path) -> None:
-    """Warn if the Landlock rule for an issuer's key set also covers the data directory.
-
-    The rule must allow the file's whole directory, or partitions could not read the file once it is replaced.
-    """
-    locations: set[str] = set()
-    for index in range(PARTITIONS):
-        with suppress(OSError, ValueError):  # another machine has the node, or its file is damaged
-            locations.update(issuer.keys for issuer in node_settings.partition(directory, index).issuers)
-    for location in sorted(locations):
-        if "://" not in location and directory.resolve().is_relative_to(Path(location).parent.resolve()):
-            warn(
-                f"the partitions' sandboxes allow reading the directory of {location}, which "
-                "includes the pool's data; give that file its own directory (mhsm help hardening)"
             )
 
 

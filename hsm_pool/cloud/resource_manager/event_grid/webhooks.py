@@ -25,6 +25,7 @@ import httptools
 from hsm_pool import limits
 from hsm_pool.cloud.routing import routes
 from hsm_pool.common.azure import azure_hosts
+from hsm_pool.common.network import trusted_cas
 from hsm_pool.data_directory.cloud_settings import BLOB_DOMAIN, PROBE_DOMAINS
 
 Address = IPv4Address | IPv6Address
@@ -204,7 +205,7 @@ def _seconds_left(deadline: float) -> float:
 
 @cache
 def _tls_context() -> ssl.SSLContext:
-    return ssl.create_default_context()
+    return trusted_cas.client_context()
 
 
 def _family(address: Address) -> socket.AddressFamily:

@@ -7,11 +7,9 @@ import random
 import pytest
 
 from hsm_pool.node.files import table
-from hsm_pool.status.findings import Code, Effect
 from tests.integration.node.file_cases.aged_pool import AgedPool
-from tests.integration.node.file_cases.cases import CASES, FILES, NODE, NODE_DIRECTORY, TOKEN_KEYS, damage
+from tests.integration.node.file_cases.cases import CASES, FILES, NODE, NODE_DIRECTORY, damage
 from tests.integration.node.file_cases.owner import Owner
-from tests.support.kernel import needs_mounts
 from tests.support.running_pool import until
 
 
@@ -66,33 +64,6 @@ def test_each_kind_of_file_of_a_node_has_cases():
 def test_a_sample(parent, seed):
     case = random.Random(seed).choice([each for each in CASES if each.file.pool == "new"])
     print(case, run_case(parent, case, seed))
-
-
-@needs_mounts
-@pytest.mark.pool
-@pytest.mark.slow
-@pytest.mark.timeout(600)
-def test_a_key_set_that_is_replaced_under_a_private_directory_needs_a_restart(parent):
-    parent.chmod(0o700)
-    (parent / "new").mkdir(exist_ok=True)
-    with AgedPool(parent / "new", "new") as pool:
-        pool.restore()
-        pool.use("mhsm up")
-        file = pool.root / TOKEN_KEYS
-
-        def effects_after(content, *, in_place):
-            if not in_place:
-                file.unlink()
-            file.write_bytes(content)
-            return [each.effect for each in pool.report().findings if each.code is Code.FILE_DAMAGED]
-
-        edited = file.read_bytes() + b"\n"
-        assert effects_after(edited, in_place=True) == []
-        assert effects_after(edited, in_place=False) == []
-        assert effects_after(edited + b"\n", in_place=False) == [Effect.SIGN_IN_FAILS]
-        owner = Owner(pool, file)
-        owner.restore_health()
-        assert owner.followed == [Code.FILE_DAMAGED]
 
 
 @pytest.mark.pool
