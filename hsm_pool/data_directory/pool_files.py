@@ -4,7 +4,7 @@
 
     D/pool.json  connection.json (while it runs)  inventory.json  last-version  supervisor.*
       pki/               client-ca.crt client-ca.key platform-root.crt owner-root.crt
-      policy/            admission-policy.json (optional, written by the owner)
+      policy/            admission-policy.json (optional, written by the owner)  key-sets/
       clients/           administrator.* application.*
       nodes/<i>/         node.json partition.json pki/ platform/ owner/ partition/ store/ logs/ firmware/
       fabric/            fabric.json controller.* ca.crt

@@ -1,1 +1,1 @@
-"""Fetches and caches the signing keys of a remote token issuer."""
+"""Fetches the signing keys of token issuers outside the partitions, and reports why that fails."""

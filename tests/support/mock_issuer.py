@@ -1,4 +1,4 @@
-"""A token issuer in the style of Entra ID, on a loopback address that partitions do not fetch from."""
+"""A token issuer in the style of Entra ID, by default on a loopback address that counts as remote."""
 
 from __future__ import annotations
 
@@ -27,14 +27,14 @@ Response = bytes | Callable[[BaseHTTPRequestHandler], None]
 class MockIssuer:
     """Serves ``responses`` by path, and signs tokens with ``key``."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, address: str = _ADDRESS) -> None:
         self.responses: dict[str, Response] = {}
         self.requests: list[str] = []
         authority = Authority("mock issuer")
         self.ca_file = directory / "issuer-ca.pem"
         self.ca_file.write_bytes(authority.certificate_pem)
         identity = directory / "issuer.pem"
-        identity.write_bytes(b"".join(authority.issue("spiffe://mock/issuer", server=True, hosts=[_ADDRESS])))
+        identity.write_bytes(b"".join(authority.issue("spiffe://mock/issuer", server=True, hosts=[address])))
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.load_cert_chain(identity)
         mock = self
@@ -56,9 +56,9 @@ class MockIssuer:
             def log_message(self, *_: Any) -> None:
                 pass
 
-        self.server = ThreadingHTTPServer((_ADDRESS, 0), Handler)
+        self.server = ThreadingHTTPServer((address, 0), Handler)
         self.server.socket = context.wrap_socket(self.server.socket, server_side=True)
-        self.url = f"https://{_ADDRESS}:{self.server.server_address[1]}"
+        self.url = f"https://{address}:{self.server.server_address[1]}"
         self.issuer = f"{self.url}/tenant/"
         self.responses[DISCOVERY] = json.dumps({"issuer": self.issuer, "jwks_uri": self.url + KEYS}).encode()
         self.rotate()
@@ -76,9 +76,9 @@ class MockIssuer:
 
 
 @contextmanager
-def mock_issuer(directory: Path) -> Iterator[MockIssuer]:
+def mock_issuer(directory: Path, address: str = _ADDRESS) -> Iterator[MockIssuer]:
     """Run an issuer; its certificates are written to a directory."""
-    issuer = MockIssuer(directory)
+    issuer = MockIssuer(directory, address)
     thread = threading.Thread(target=issuer.server.serve_forever, args=(0.01,))
     thread.start()
     try:

@@ -30,6 +30,7 @@ from hsm_pool.node.process_control.processes import SignalPipe, drop_relative_im
 from hsm_pool.node.provisioning import region_state
 from hsm_pool.node.supervisor import connection_file
 from hsm_pool.node.supervisor.file_maintenance import FileMaintenance
+from hsm_pool.node.supervisor.image_reload import ImageReload
 from hsm_pool.node.supervisor.pool_processes import PoolProcesses
 from hsm_pool.node.supervisor.preparation import PreparedPool, prepare
 
@@ -50,6 +51,7 @@ class Supervisor:
         self._directory_status = pool.directory.stat()
         self._signals = signals
         self._files = FileMaintenance(pool.directory)
+        self._image_reload = ImageReload(pool)
         self._processes = PoolProcesses(pool, signals, region_stopped=self._must_stop_region())
 
     def start(self, idle_forks: Sequence[IdleFork], *, delay_controller: bool) -> None:
@@ -71,7 +73,7 @@ class Supervisor:
                 return 1
             rotate_log_if_full(self._directory, "supervisor")
             self._files.update_policy_directory()
-            self._pool.key_sets.update()
+            self._image_reload.update(has_changed=self._pool.key_sets.update())
             changed |= self._apply_region_controls()
             if self._pool.cloud:
                 self._pool.cloud.reconcile()

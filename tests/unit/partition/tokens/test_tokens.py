@@ -344,10 +344,38 @@ def test_a_rotated_key_is_found_and_the_old_one_forgotten(harness: Harness) -> N
 
 def test_old_key_expires_even_if_the_new_one_is_never_used(harness: Harness) -> None:
     token = signed()
-    harness.verifier.verify(token)
+    for _ in range(2):
+        harness.verifier.verify(token)
     harness.publish(EC)
-    harness.clock.seconds += limits.TOKEN_KEYS_RENEWAL_SECONDS + 1
+    harness.clock.seconds += limits.KEY_SET_CHECK_SECONDS + 0.1
+    assert harness.verifier.known(token_digest(token)) is None
     harness.rejection(token)
+
+
+def test_reading_an_unchanged_file_keeps_the_cached_tokens(harness: Harness) -> None:
+    token = signed()
+    harness.verifier.verify(token)
+    bearer = harness.verifier.verify(token)
+    harness.clock.seconds += limits.KEY_SET_CHECK_SECONDS + 0.1
+    harness.verifier.verify(signed(EC, "ES256"))
+    assert harness.verifier.known(token_digest(token)) == bearer
+
+
+def test_a_url_is_fetched_less_often_than_a_file(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
+    fetched_at = []
+
+    def fetch(_: IssuerKeys) -> bytes:
+        fetched_at.append(harness.clock.seconds)
+        return harness.file.read_bytes()
+
+    monkeypatch.setattr(IssuerKeys, "_fetch", fetch)
+    keys = IssuerKeys("https://localhost/keys", "", harness.clock)
+    for harness.clock.seconds in range(310):
+        keys.find(RSA.kid)
+        if harness.clock.seconds < 7:
+            with pytest.raises(Unauthenticated):
+                keys.find("unknown")
+    assert fetched_at == [0, 5, 306]
 
 
 def test_key_fetches_for_unknown_key_ids_are_rate_limited(
