@@ -285,7 +285,7 @@ KINDS: Final = (
                 "nodes/N", "partition/peer-disks.json", "partition/store-cluster.json", "pki/member-started"
             ),
             *_in("nodes/N", "partition/last-backup", "partition/disk-copy", "pki/metrics-address"),
-            "nodes/N/partition/disk-review",
+            *("nodes/N/partition/disk-review", "nodes/N/start-settings.json", "policy/key-sets/*"),
             *_in("nodes/N/firmware", "self-test.txt", "failure", "installed", "verdicts.json"),
             *_in("token-issuer", "*.pem", "azure-policy.json", "courier-credential", "private-network"),
             *("token-issuer/downloads/*", "fabric/status.json", "fabric/journal*", "link/report.json"),
