@@ -15,6 +15,7 @@ from tests.support import etcd_by_hand as by_hand
 from tests.support.loopback_machines import ALL
 from tests.support.running_pool import until
 from tests.upgrade.released import VERSION_1_9
+from tests.upgrade.stored_pool import ACTIVATION
 
 pytestmark = [pytest.mark.pool(count=2), pytest.mark.slow, pytest.mark.full, pytest.mark.needs("etcdctl")]
 
@@ -28,8 +29,7 @@ def split(site, released):
     """Restore node 2 as etcd's manual says, and write to each side."""
     snapshot = site.home / "snapshot.db"
     up = f"mhsm up --data-dir {site.operator}"
-    released.commands(up, home=site.home)
-    site.activate()
+    released.commands(up, *(f"{line} --data-dir {site.operator}" for line in ACTIVATION), home=site.home)
     by_hand.retry(member_of(site, 0), "snapshot", "save", snapshot)
     released.commands(f"mhsm down --data-dir {site.operator}", home=site.home)
     by_hand.restore(snapshot, member_of(site, 2), with_cluster_flags=False)

@@ -578,9 +578,6 @@ def _list_members(endpoint: _Endpoint) -> rpc_pb2.MemberListResponse | None:
         listed: rpc_pb2.MemberListResponse = endpoint.cluster.MemberList(
             rpc_pb2.MemberListRequest(), timeout=CALL_SECONDS
         )
-        if not listed.HasField("header"):  # etcd's gRPC proxy lists only itself
-            status = endpoint.maintenance.Status(rpc_pb2.StatusRequest(), timeout=CALL_SECONDS)
-            listed.header.CopyFrom(status.header)
     except grpc.RpcError:
         return None
     return listed

@@ -19,7 +19,6 @@ from mhsm.etcd.v3 import rpc_pb2
 @pytest.fixture
 def connect(monkeypatch):
     """Return a client of a server whose methods get the call's context, and return a list of responses."""
-    alone = rpc_pb2.MemberListResponse(header={})
     monkeypatch.setattr(inner_channels, "credentials", lambda _: grpc.local_channel_credentials())
     monkeypatch.setattr(etcd_client, "CALL_SECONDS", 20.0)
     monkeypatch.setattr(etcd_client, "CHANNEL_OPTIONS", ())
@@ -34,7 +33,7 @@ def connect(monkeypatch):
         def connect(service, **methods):
             handlers = {name: handler(method) for name, method in methods.items()}
             generic = grpc.method_handlers_generic_handler(f"etcdserverpb.{service}", handlers)
-            listing = {"MemberList": handler(lambda _: [alone])}
+            listing = {"MemberList": handler(lambda _: [rpc_pb2.MemberListResponse()])}
             default = grpc.method_handlers_generic_handler("etcdserverpb.Cluster", listing)
             server = grpc.server(stack.enter_context(ThreadPoolExecutor()), [generic, default])
             port = server.add_secure_port("127.0.0.1:0", grpc.local_server_credentials())
@@ -81,7 +80,7 @@ def test_a_replacement_succeeds_only_when_the_new_member_is_listed(connect, list
     members = [rpc_pb2.Member(ID=number, peerURLs=["peer"]) for number in listed]
     client = connect(
         "Cluster",
-        MemberList=lambda _: [rpc_pb2.MemberListResponse(header={}, members=members)],
+        MemberList=lambda _: [rpc_pb2.MemberListResponse(members=members)],
         MemberRemove=lambda _: [rpc_pb2.MemberRemoveResponse()],
         MemberAdd=lambda _: [rpc_pb2.MemberAddResponse()],
     )

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import subprocess
-import threading
+import shutil
 from contextlib import ExitStack, closing, suppress
 from dataclasses import replace
 
@@ -11,7 +10,6 @@ import pytest
 
 from hsm_pool.common.health.member_health import MemberHealth
 from hsm_pool.data_directory import node_settings
-from hsm_pool.node.provisioning import ports
 from hsm_pool.partition.store.etcd_client import EtcdClient, EtcdError
 from tests.support import etcd_by_hand as by_hand
 from tests.support.running_pool import until
@@ -23,7 +21,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.full, pytest.mark.needs("etcdctl")]
 class Cluster:
     def __init__(self, directory, stack):
         self._directory = directory
-        self.stack = stack
+        self._stack = stack
         self.processes = stack.enter_context(closing(Members(directory)))
         self.members = [node_settings.agent(directory / "data", index).store_member for index in range(3)]
         self.processes.start(0, 1, 2)
@@ -33,7 +31,7 @@ class Cluster:
         """Return the client of a new process of a partition."""
         store = replace(node_settings.partition(self._directory / "data", 0).store, member_peer_urls=())
         client = EtcdClient(replace(store, **changes), 0, self._directory / "store-cluster.json")
-        return self.stack.enter_context(closing(client))
+        return self._stack.enter_context(closing(client))
 
 
 @pytest.fixture
@@ -58,7 +56,7 @@ def test_the_cluster_can_shrink_to_one_member_and_grow_again(cluster):
         by_hand.retry(last, "member", "remove", by_hand.member_ids(last)[member.peer_url])
     write(cluster.client())
     cluster.processes.kill(1, 2)
-    subprocess.run(["rm", "-r", second.data_directory], check=True)
+    shutil.rmtree(f"{second.data_directory}/member")
     by_hand.retry(last, "member", "add", second.name, f"--peer-urls={second.peer_url}")
     both = ",".join(f"{each.name}={each.peer_url}" for each in (last, second))
     with by_hand.running(replace(second, initial_cluster=both), "--initial-cluster-state=existing"):
@@ -80,19 +78,3 @@ def test_a_restored_member_gets_no_write(cluster, tmp_path, is_restarted):
         write(client)
         assert by_hand.etcdctl(cluster.members[1], "get", "--prefix", "/").stdout.count("written") == 1
         until(lambda: client.member_health()[0] is MemberHealth.FOREIGN, SECONDS_MAX, "a foreign member")
-
-
-def test_the_endpoint_can_be_a_grpc_proxy(cluster):
-    member = cluster.members[0]
-    tls = member.client_identity
-    endpoint = f"127.0.0.1:{ports.free_ports(1)[0]}"
-    options = {"endpoints": member.client_url, "listen-addr": endpoint}
-    options |= {"cacert": tls.ca_file, "cert": tls.certificate_file, "key": tls.key_file}
-    options |= {"trusted-ca-file": tls.ca_file, "cert-file": tls.certificate_file, "key-file": tls.key_file}
-    command = [member.binary, "grpc-proxy", "start", *(f"--{name}={options[name]}" for name in options)]
-    proxy = cluster.stack.enter_context(subprocess.Popen(command, stderr=subprocess.DEVNULL))
-    cluster.stack.callback(proxy.kill)
-    client = cluster.client(endpoints=(endpoint,))
-    write(client)
-    with closing(client.watch(1, threading.Event())) as watch:
-        assert next(filter(None, watch)).changes
