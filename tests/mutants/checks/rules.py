@@ -21,7 +21,7 @@ PACKAGES = (
 )
 DISK_RULE = tuple(
     f"hsm_pool/node/etcd/{name}.py"
-    for name in ("disk_rule", "store_disk", "member_log", "membership", "wal_frames")
+    for name in ("disk_rule", "store_disk", "member_log", "member_origin", "membership", "wal_frames")
 )
 """These modules reject a disk by their result, so an ``if`` that returns is a check too."""
 SWITCH = "_check_is_enabled"

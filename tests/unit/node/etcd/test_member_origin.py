@@ -40,6 +40,7 @@ VERSIONS = [
         (Origin(1, peer_urls=URLS, is_removed=True), Foreign.REMOVED),
         (Origin(1, peer_urls=URLS, was_alone=True), Foreign.ALONE),
     ],
+    ids=lambda value: getattr(value, "name", None),
 )
 def test_the_verdict(origin, verdict):
     assert member_origin.judge(origin, "own", "url-1") is verdict
@@ -83,6 +84,13 @@ def nodes(request, tmp_path):
 
 
 @pytest.mark.slow
+def test_a_member_does_not_start_with_another_nodes_data(nodes):
+    nodes.members.kill(*ALL)
+    by_hand.copy_store(nodes.member(1).data_directory, nodes.member(0))
+    assert [nodes.verdict(index) for index in ALL] == [Foreign.OTHER_NODE, None, None]
+
+
+@pytest.mark.slow
 @pytest.mark.needs("etcdctl")
 def test_a_member_does_not_start_with_the_result_of_a_procedure(nodes, tmp_path):
     member = nodes.member(0)
@@ -95,8 +103,6 @@ def test_a_member_does_not_start_with_the_result_of_a_procedure(nodes, tmp_path)
     for with_cluster_flags in (False, True):
         by_hand.restore(tmp_path / "snapshot.db", member, with_cluster_flags=with_cluster_flags)
         assert nodes.verdict(0) is Foreign.RESTORED
-    by_hand.copy_store(nodes.member(1).data_directory, member)
-    assert nodes.verdict(0) is Foreign.OTHER_NODE
     by_hand.copy_store(tmp_path / "intact", member)
     assert nodes.verdict(0) is None
 

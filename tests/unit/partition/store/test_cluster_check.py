@@ -51,7 +51,9 @@ class Member(rpc_pb2_grpc.KVServicer, rpc_pb2_grpc.ClusterServicer, rpc_pb2_grpc
     def header(self):
         return {"cluster_id": self.cluster_id, "member_id": ord(self.name), "raft_term": self.term}
 
-    def MemberList(self, *_):  # noqa: N802
+    def MemberList(self, _, context):  # noqa: N802
+        if not self.members:
+            context.abort(grpc.StatusCode.UNAVAILABLE, "")
         self.listings += 1
         members = [{"ID": ord(name), "peerURLs": [name]} for name in self.members]
         return rpc_pb2.MemberListResponse(header=self.header(), members=members)
@@ -205,6 +207,15 @@ def test_a_member_that_loses_its_peers_while_it_runs_is_noticed_by_the_next_chec
     members[0].members = "a"
     with pytest.raises(EtcdError):
         write(client)
+
+
+def test_a_call_waits_for_only_one_silent_member(members):
+    members[0].members = ""
+    client = members.client(is_external=False)
+    with pytest.raises(EtcdError):
+        write(client)
+    write(client)
+    assert [member.writes for member in members] == [0, 1, 0]
 
 
 @pytest.mark.parametrize("content", [b"", b"[]", b"{}", b"\xff"])
