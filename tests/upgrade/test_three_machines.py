@@ -141,7 +141,8 @@ def test_released_and_upgraded_nodes_accept_each_others_disks(program_of, tmp_pa
                 program.commands(f"mhsm up {MACHINES[index]}", home=tmp_path)
             await_tolerance()
 
-        await_tolerance()  # until then, only one partition may have the keys
+        machines.await_states("SERVING")  # until then, some partitions lack the keys
+        await_tolerance()
         for index, upgraded in ((0, {0}), (1, {0, 1}), (2, {0, 1, 2}), (0, {1, 2})):
             machines.run(f"mhsm down {MACHINES[index]}")
             with machines.client() as client:
