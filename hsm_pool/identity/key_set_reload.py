@@ -18,6 +18,7 @@ import grpc
 
 from hsm_pool import limits
 from hsm_pool.common.network import trusted_cas
+from mhsm.keys.v1 import keys_pb2, keys_pb2_grpc
 from security_domain.encoding import encode
 
 _REQUESTS = 2
@@ -44,9 +45,13 @@ def _send_rest(endpoint: str, ca_file: str) -> bool:
 
 def _send_grpc(endpoint: str, ca_file: str) -> bool:
     with grpc.secure_channel(endpoint, grpc.ssl_channel_credentials(Path(ca_file).read_bytes())) as channel:
-        call = channel.unary_unary("/mhsm.keys.v1.KeyService/GetKey")
+        call = keys_pb2_grpc.KeyServiceStub(channel).GetKey
         try:
-            call(b"", limits.TOKEN_KEYS_FETCH_SECONDS, [("authorization", _authorization())])
+            call(
+                keys_pb2.GetKeyRequest(),
+                limits.TOKEN_KEYS_FETCH_SECONDS,
+                (("authorization", _authorization()),),
+            )
         except grpc.RpcError as error:
             return error.code() is grpc.StatusCode.UNAUTHENTICATED
     return False

@@ -100,7 +100,9 @@ def _signs_in_over_rest(endpoint: str, ca_file: str, token: str) -> bool | None:
 def create_releasable_key(client: Pool) -> None:
     policy = keys_pb2.KeyReleasePolicy(data=released_keys.policy().data)
     attributes = keys_pb2.KeyAttributes(exportable=True)
-    client.create_key("released", key_type="EC", curve="P-256", attributes=attributes, release_policy=policy)
+    client.create_key(
+        "released", key_type="EC", curve="P-256", key_attributes=attributes, release_policy=policy
+    )
 
 
 def releases(connection, attestation: str) -> list[bool | None]:

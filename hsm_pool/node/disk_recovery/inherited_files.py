@@ -33,7 +33,7 @@ def find(new: NewPool, sources: Collection[Path], *, is_on_one_machine: bool) ->
     found = InheritedFiles()
     copyable, others = _named_paths(new, is_on_one_machine=is_on_one_machine)
     for path in filter(lambda each: _is_inside(each, sources), dict.fromkeys([*copyable, *others])):
-        # A partition may read the whole directory of a key set, so each copy has its own.
+        # Two files can have the same name, so each copy has its own directory.
         target = f"{COPIES}/{len(found.paths)}/{Path(path).name}"
         try:
             if path in others:

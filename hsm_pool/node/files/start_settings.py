@@ -20,6 +20,8 @@ from hsm_pool.common.settings import NodeSettings, PartitionSettings
 from hsm_pool.partition.sandbox import node_paths
 
 FILE: Final = "start-settings.json"
+_MODE: Final = 0o644
+"""The partition may be another user, and the settings contain no secret."""
 
 _log = logs.ProblemLogger()
 
@@ -32,17 +34,17 @@ def prepare(agent: NodeSettings) -> NodeSettings:
         content = _with_copies(stored)
         if content is None:
             return agent
-        if not _has_content(derived, content):  # so that a full disk does not affect a restart
-            write_atomically(derived, content, 0o644)  # the partition may be another user
+        if not _is_current(derived, content):  # so that a full disk does not affect a restart
+            write_atomically(derived, content, _MODE)
     except (OSError, ValueError) as error:
         _log.warning("cannot write the partition's start settings", reason=str(error))
         return agent
     return replace(agent, partition_settings_file=str(derived))
 
 
-def _has_content(file: Path, content: bytes) -> bool:
+def _is_current(file: Path, content: bytes) -> bool:
     with suppress(OSError):
-        return file.read_bytes() == content
+        return file.read_bytes() == content and file.stat().st_mode & _MODE == _MODE
     return False
 
 

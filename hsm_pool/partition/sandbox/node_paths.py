@@ -10,7 +10,13 @@ from typing import Final
 
 from hsm_pool.common.azure import cloud_identity, rest_formats
 from hsm_pool.common.network import metrics_address
-from hsm_pool.common.settings import Identity, NodeSettings, PartitionSettings
+from hsm_pool.common.settings import (
+    Identity,
+    NodeSettings,
+    OwnerSettings,
+    PartitionSettings,
+    PlatformSettings,
+)
 from hsm_pool.partition.firmware import locations
 
 FETCHED_KEY_SET: Final = Path("issuer-keys/keys.json")
@@ -81,7 +87,9 @@ def with_purposes(
     yield from _files_of_issuers(partition)
 
 
-def _files_of(identities: Iterable[object], purpose: Purpose) -> Iterator[tuple[str, Purpose]]:
+def _files_of(
+    identities: Iterable[Identity | PlatformSettings | OwnerSettings], purpose: Purpose
+) -> Iterator[tuple[str, Purpose]]:
     for identity in identities:
         yield from ((file, purpose) for file in astuple(identity))
 
