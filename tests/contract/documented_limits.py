@@ -106,6 +106,8 @@ PAGES = {
         "groups in a bearer token": [limits.TOKEN_GROUPS_MAX],
         "clock skew": [limits.TOKEN_SKEW_SECONDS],
         "key set of a token issuer": [limits.TOKEN_KEYS_BYTES_MAX, limits.TOKEN_KEYS_MAX],
+        "CA file of a token issuer": [limits.NAMED_FILE_BYTES_MAX],
+        "after the file becomes unusable": [limits.KEY_SET_GRACE_SECONDS],
         "request to a remote token issuer": [limits.TOKEN_KEYS_REMOTE_FETCH_SECONDS],
         "refresh interval": [
             limits.TOKEN_KEYS_REFRESH_SECONDS,
@@ -304,7 +306,7 @@ INTERNAL = {
     ),
     "timeouts and intervals of single steps": (
         "DRAIN_GRACE_SECONDS TOKEN_KEYS_PAUSE_SECONDS TOKEN_KEYS_RENEWAL_SECONDS TOKEN_KEYS_FETCH_SECONDS "
-        "TOKEN_KEYS_RETRY_SECONDS STAGE_SECONDS_MAX CLOCK_ADVANCE_SECONDS_MAX "
+        "KEY_SET_CHECK_SECONDS TOKEN_KEYS_RETRY_SECONDS STAGE_SECONDS_MAX CLOCK_ADVANCE_SECONDS_MAX "
         "ENCLAVE_REFUSALS_RECORD_SECONDS REST_HANDSHAKE_SECONDS REST_STOP_SECONDS AZURITE_START_SECONDS "
         "AZURITE_INSTALL_SECONDS"
     ),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ipaddress
 import ssl
 from contextlib import suppress
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -14,14 +15,15 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from hsm_pool.client.azure.azure_blobs import BlobFolder
 from hsm_pool.cloud.resource_manager.event_grid import webhooks
+from hsm_pool.cloud.routing.routes import FirstPool, Routes
 from hsm_pool.errors import PartitionStarting
 from hsm_pool.identity import issuer_key_fetcher
 from hsm_pool.partition.tokens.issuer_keys import IssuerKeys
 from tests.support.mock_issuer import KEYS, mock_issuer
-from tests.unit.cloud.test_webhooks import DEFAULT
 
 PEM = serialization.Encoding.PEM
 ADDRESS = "127.0.0.1"
+ROUTES = replace(Routes(1, FirstPool("first", 2), 0, pool_ports=(8443,)), loopback_webhooks=True)
 
 
 def certify(name, signer, extension):
@@ -49,7 +51,7 @@ def webhook(server, _):
     webhooks._tls_context.cache_clear()
     try:
         with suppress(webhooks.WebhookError):
-            webhooks.Webhooks(lambda: DEFAULT).send(server.url + KEYS, "GET", {}, b"")
+            webhooks.Webhooks(lambda: ROUTES).send(server.url + KEYS, "GET", {}, b"")
     finally:
         webhooks._tls_context.cache_clear()
 
