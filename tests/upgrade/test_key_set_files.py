@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shlex
-from dataclasses import replace
 
 import pytest
 
@@ -17,11 +16,10 @@ from tests.support.key_set_files import (
     releases,
     sign_ins,
 )
-from tests.upgrade.released import VERSION_1_8
+from tests.upgrade.released import VERSION_1_9
 from tests.upgrade.stored_pool import StoredPool
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full, pytest.mark.timeout(900)]
-VERSION_1_9 = replace(VERSION_1_8, commit="9d9ca4b0", version="1.9.0")
 
 
 @pytest.mark.parametrize("firmware_version", [0, 1])

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import shutil
-from dataclasses import replace
 
 import pytest
 
@@ -12,12 +11,10 @@ from tests.support.file_systems import protected
 from tests.support.kernel import needs_mounts
 from tests.support.loopback_machines import ALL, LoopbackMachines, creation
 from tests.support.running_pool import until
-from tests.upgrade.released import CURRENT, VERSION_1_8
+from tests.upgrade.released import CURRENT, VERSION_1_9
 from tests.upgrade.stored_pool import ACTIVATION
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full, pytest.mark.timeout(600), needs_mounts]
-
-VERSION_1_9 = replace(VERSION_1_8, commit="9d9ca4b0", version="1.9.0")
 
 
 @pytest.mark.parametrize("upgraded", [(0,), (1, 2)], ids=["old peers", "old controller"])

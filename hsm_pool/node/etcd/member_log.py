@@ -6,7 +6,6 @@ and it accepts a newest segment that ends early, as if the missing records had n
 
 from __future__ import annotations
 
-import ctypes
 import os
 import zlib
 from collections.abc import Callable
@@ -17,13 +16,13 @@ from typing import BinaryIO, Final, TypeVar
 from hsm_pool.common import logs
 from hsm_pool.common.files.atomic_write import fsync_path
 from hsm_pool.common.process.threads import WorkerPool
+from hsm_pool.node import file_user
 from hsm_pool.node.etcd.disk_rule import LogMark
 from hsm_pool.node.etcd.wal_frames import SEGMENT_BYTES_MAX, frames, segment_number, segments
 
 _T = TypeVar("_T")
 _log = logs.ProblemLogger()
 _CHUNK_BYTES: Final = 1024 * 1024
-_PR_SET_DUMPABLE: Final = 4
 
 
 def exists(data_directory: Path) -> bool:
@@ -177,12 +176,7 @@ class MemberLog:
 
 
 def _access_files_as(user: int) -> None:
-    """Change the user for file access, in this thread only.
-
-    It must not be the main thread, which would lose its parent-death signal; see prctl(2).
-    """
-    library = ctypes.CDLL(None)
-    library.setfsuid(user)
-    if library.setfsuid(user) != user:  # it returns the previous user, even after a failure
+    try:
+        file_user.access_files_as(user)
+    except PermissionError:
         _log.warning("cannot read the store member's log, so damage to it can go undetected")
-    library.prctl(_PR_SET_DUMPABLE, 0, 0, 0, 0)  # the change has reset it to the system's default

@@ -16,6 +16,7 @@ from pathlib import Path
 
 from hsm_pool.common.files.atomic_write import fsync_path
 from hsm_pool.common.process.threads import WorkerPool
+from hsm_pool.node import file_user
 from hsm_pool.node.process_control import ownership
 from hsm_pool.node.process_control.ownership import NodeUsers
 
@@ -49,7 +50,7 @@ def move(directory: Path, aside: Path, users: NodeUsers | None) -> None:
         if users:  # only the child's user can read the files, and it gains nothing by planting a link
             owner = directory.lstat().st_uid
             ownership.assign_directory(partial, owner, users)
-            worker.submit(ownership.access_files_as, owner).result()
+            worker.submit(file_user.access_files_as, owner).result()
         worker.submit(_move_entries, directory, partial).result()
     partial.rename(aside)
 

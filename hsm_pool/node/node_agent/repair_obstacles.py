@@ -17,7 +17,7 @@ from typing import Final
 
 from hsm_pool.common.health.node_condition import Obstacle, ObstacleKind
 from hsm_pool.common.process import process_environment
-from hsm_pool.common.settings import NodeSettings, PartitionSettings
+from hsm_pool.common.settings import NodeSettings
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.etcd import database_size
 from hsm_pool.node.node_agent import identity_check, moving_aside, partition_admission
@@ -45,16 +45,6 @@ def required_mebibytes(database_bytes: int | None, neighbors: int) -> int:
     new_member = _LOG_MIB + 2 * database  # one that replays the leader's log has the data in its own log too
     old_member = _LOG_MIB + database  # moving its files may copy them
     return _PARTITION_MIB + new_member + old_member + neighbors * _NEIGHBOR_MIB
-
-
-def identity_files(settings: NodeSettings, partition: PartitionSettings) -> list[str]:
-    """Return the files without which a new partition or etcd member cannot start."""
-    identities = [partition.client_plane, partition.peer_plane, partition.fabric_plane, partition.node_plane]
-    identities.append(partition.store.identity)
-    if member := settings.store_member:
-        identities += [member.client_identity, member.peer_identity]
-    groups = [*map(astuple, identities), astuple(partition.platform), astuple(partition.owner)]
-    return [settings.partition_settings_file, *(file for group in groups for file in group)]
 
 
 class ObstacleCheck:

@@ -7,7 +7,6 @@ accessible only to their owner, so the agent reads the member's write-ahead log 
 
 from __future__ import annotations
 
-import ctypes
 import os
 from dataclasses import dataclass
 from pathlib import Path
@@ -20,7 +19,6 @@ CAPABILITIES = ("chown", "kill", "setgid", "setuid")
 
 _GROUP_SEARCHABLE = 0o2710
 """A directory mode that the group can search, with setgid so that new files inherit the group."""
-_PR_SET_DUMPABLE = 4
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,15 +99,3 @@ def create_if_missing(directory: Path, mode: int, user: int | None) -> bool:
 def assign_directory(directory: Path, user: int, users: NodeUsers) -> None:
     agent = users.node_agent
     set_directory_owner(directory, _GROUP_SEARCHABLE, (agent, agent), (user, agent))
-
-
-def access_files_as(user: int) -> None:
-    """Change the user for file access, in this thread only. Raise PermissionError if that is not allowed.
-
-    It must not be the main thread, which would lose its parent-death signal; see prctl(2).
-    """
-    library = ctypes.CDLL(None)
-    library.setfsuid(user)
-    library.prctl(_PR_SET_DUMPABLE, 0, 0, 0, 0)  # the change has reset it to the system's default
-    if library.setfsuid(user) != user:  # it returns the previous user, even after a failure
-        raise PermissionError(f"cannot access files as user {user}")

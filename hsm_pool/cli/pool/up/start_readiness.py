@@ -100,7 +100,7 @@ class Readiness:
         without_keys = {None, locked, enclave_pb2.PARTITION_STATE_QUARANTINED}
         if locked in states and {*states, *self._states_elsewhere(connection)} - without_keys:
             # One partition may unseal or heal a moment later than the first: then it is not locked.
-            index = states.index(locked)
+            index = next(index for index, status in self._statuses.items() if status.state == locked)
             return Progress(None, f"partition {index} is getting the pool's keys from its peers")
         serves = any(status.fresh for status in self._statuses.values())
         if not serves and any(map(_expects_lease, self._statuses.values())):

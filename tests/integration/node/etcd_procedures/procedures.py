@@ -22,7 +22,10 @@ def stopped(site):
     for directory in set(map(site.directory, ALL)):
         site.run(f"mhsm down --data-dir {directory}")
     yield
-    site.up(*ALL)
+    if site.has_machines:  # without a second member, mhsm up would wait for the other machines
+        site.boot(*ALL)
+    else:
+        site.up(*ALL)
 
 
 @contextmanager

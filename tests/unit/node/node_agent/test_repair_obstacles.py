@@ -19,6 +19,7 @@ from hsm_pool.node.node_agent.condition_rule import Facts
 from hsm_pool.node.node_agent.condition_watch import ConditionWatch
 from hsm_pool.node.node_agent.repair_obstacles import ObstacleCheck
 from hsm_pool.node.provisioning.layout import NewPool, provision
+from hsm_pool.partition.sandbox import node_paths
 from hsm_pool.partition.sandbox.confinement import HeldFiles
 from tests.support.file_systems import mounted, protected
 from tests.support.kernel import needs_mounts
@@ -127,7 +128,9 @@ def test_the_check_removes_neither_an_empty_directory_nor_a_link(directory, free
 def test_an_invalid_identity_is_an_obstacle_until_it_is_restored(tmp_path, free, name, is_older_than_agent):
     provision(tmp_path / "pool", NewPool(attended=False, recoverable_days=7, etcd_binary="/bin/true"))
     settings = node_settings.agent(tmp_path / "pool", 1)
-    files = repair_obstacles.identity_files(settings, node_settings.partition(tmp_path / "pool", 1))
+    files = node_paths.find(
+        node_paths.Purpose.NEEDED_TO_START, node_settings.partition(tmp_path / "pool", 1), settings
+    )
     file = tmp_path / "pool/nodes/1" / name
     intact = file.read_bytes()
     check = ObstacleCheck(settings, files)
