@@ -70,7 +70,8 @@ def test_arbitrary_bytes_raise_value_error(report: bytes) -> None:
 def empty_pool(directory: Path) -> Any:
     """Return a prepared pool that has no processes."""
     absent = dict.fromkeys(("issuer", "key_fetcher_command", "cloud", "shared_port"))
-    return SimpleNamespace(directory=directory, indexes=[], **absent)
+    key_sets = SimpleNamespace(update=lambda: False)
+    return SimpleNamespace(directory=directory, indexes=[], key_sets=key_sets, **absent)
 
 
 @pytest.fixture
