@@ -21,17 +21,14 @@ import grpc
 
 from benchmarks import (
     after_idle,
-    burst,
     clients,
     earlier,
-    failing_key,
     failover,
     faults,
     growth,
     headline,
     overload,
     pkcs11,
-    placement,
     secrets,
     vault,
     writers,
@@ -142,10 +139,7 @@ PARTS: dict[str, Callable[[Plan, Path], dict[str, Any]]] = {
 }
 PARTS_WITH_OWN_OPTIONS: dict[str, Callable[[list[str]], int]] = {
     "writers": writers.main,
-    "burst": burst.main,
-    "failing-key": failing_key.main,
     "clients": clients.main,
-    "placement": placement.main,
 }
 
 

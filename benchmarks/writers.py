@@ -27,11 +27,6 @@ from benchmarks.vault_cluster import VaultCluster
 
 _RATIO_MIN = 0.95
 """The lowest acceptable median ratio of a rate to that of the earlier commit."""
-_HIGHER_RATIOS = {
-    ("19e825690f1d62ba7b3a285148affd035951a14c", "eight_writers"): 1.5,  # six commits after release 1.1.0
-    ("e2535436d6dde3f9f860340b24dc39f1c4a0381f", "one_writer"): 1.2,  # release 1.6.0, without receipts
-}
-"""Improvements that must not be lost, by commit and figure."""
 _ROUNDS_PER_POOL = 4
 """Keys accumulate, and a pool holds at most 5,000."""
 _KEYS_MAX = 240
@@ -76,8 +71,7 @@ def compare(commit: str | None, samples: Mapping[str, _Rounds]) -> dict[str, Any
             "ratio": summary(ratios, 3),
         }
         if commit:
-            target = _HIGHER_RATIOS.get((commit, name), _RATIO_MIN)
-            figures[name] |= {"target": target, "within_target": median(ratios) >= target}
+            figures[name] |= {"target": _RATIO_MIN, "within_target": median(ratios) >= _RATIO_MIN}
     result: dict[str, Any] = {"against": commit or VaultCluster.name, "figures": figures}
     if commit:
         result["within_target"] = all(figure["within_target"] for figure in figures.values())

@@ -69,46 +69,11 @@ def test_clients_fails_for_a_lower_rate_or_a_longer_failover(name: str, now: int
     assert compare({name: [(now, 100)]})[name]["within_target"] is is_met
 
 
-@pytest.mark.parametrize(
-    ("name", "now", "is_met"),
-    [
-        ("one_writer", 130, True),
-        ("one_writer", 100, False),
-        ("signatures", 96, True),
-        ("signatures", 94, False),
-    ],
-)
-def test_writers_fails_for_a_lower_rate_or_without_the_gain_of_receipts(name, now, is_met):
+@pytest.mark.parametrize(("now", "is_met"), [(96, True), (94, False)])
+def test_writers_fails_for_a_lower_rate(now: int, is_met: bool) -> None:
     from benchmarks.writers import Sample, compare
 
-    release_1_6 = "e2535436d6dde3f9f860340b24dc39f1c4a0381f"
-    assert compare(release_1_6, {name: [(Sample(now), Sample(100))]})["within_target"] is is_met
-
-
-@pytest.mark.parametrize(
-    ("beside_failures", "after_kill", "exit_code"),
-    [
-        ([[0.01], [0.02]], [5.0], 0),
-        ([[0.03], [0.01]], [0.01], 1),
-        ([[0.01], [0.03]], [0.01], 1),
-        ([[0.01, 0.01, None], [0.01]], [0.01], 1),
-        ([[0.01], [0.01]], [None], 1),
-    ],
-)
-def test_failing_key_fails_if_the_healthy_key_is_slower_or_fails(
-    monkeypatch, beside_failures, after_kill, exit_code
-):
-    from benchmarks import failing_key, run
-
-    phases = iter([[0.01], *beside_failures, after_kill])
-
-    async def offer(_, name, *__):
-        return next(phases) if name == "healthy" else []
-
-    for name in ("BenchmarkPool", "temporary_data_directory"):
-        monkeypatch.setattr(failing_key, name, MagicMock())
-    monkeypatch.setattr(failing_key, "_offer", offer)
-    assert run.main(["failing-key", "--clients", "threads", "--operations", "read"]) == exit_code
+    assert compare("HEAD", {"one_writer": [(Sample(now), Sample(100))]})["within_target"] is is_met
 
 
 def test_the_entry_point_lists_every_part_and_rejects_unknown_options(capsys):

@@ -51,7 +51,6 @@ OF_OTHERS = {
     "--user",
     "--publish",
     "--ca-certificate",
-    *("--sizes", "--cases", "--clients", "--operations"),
 }
 """Options of scripts/test, scripts/benchmark, pytest, etcd, Docker and wget."""
 _OPTION = re.compile(r"--[a-z][a-z0-9-]*")
