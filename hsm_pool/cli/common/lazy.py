@@ -52,6 +52,16 @@ class LazyGroup(click.Group):
         command: click.Command = getattr(importlib.import_module(module, "hsm_pool.cli"), attribute)
         return command
 
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        """Let click suggest deferred commands too. By itself, it considers only ``self.commands``."""
+        try:
+            return super().resolve_command(ctx, args)
+        except click.NoSuchCommand as error:
+            names = self.list_commands(ctx)
+            raise click.NoSuchCommand(error.command_name, possibilities=names, ctx=ctx) from None
+
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """List the commands without importing any. A narrow terminal wraps a summary, and never cuts it."""
         names = self.list_commands(ctx)

@@ -9,7 +9,6 @@ import click
 
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.lazy import LazyGroup
-from hsm_pool.cli.common.unknown_commands import check_command_path
 
 _LINUX: Final = {"Linux": "Linux"}
 _UNIX: Final = {"Linux": "Linux", "Darwin": "macOS"}
@@ -57,8 +56,6 @@ class PlatformGroup(LazyGroup):
         name = " ".join(args[:2])
         if not _runs_here(name):
             return name, _unavailable(name), args[2:]
-        if not ctx.resilient_parsing:
-            check_command_path(ctx, args)
         return super().resolve_command(ctx, args)
 
 

@@ -18,10 +18,9 @@ from hsm_pool.data_directory.development_client import object_id
     ("command", "exit_code", "expected"),
     [
         ("stauts", 2, "Did you mean 'status'?"),
-        ("start", 2, "Did you mean 'up'?"),
         ("keys list", 2, "Did you mean 'key'?"),
-        ("secret show db", 2, "Did you mean 'get'?"),
-        ("role assignment add", 2, "Did you mean 'create'?"),
+        ("secret improt db", 2, "Did you mean 'import'?"),
+        ("role assignment craete", 2, "Did you mean 'create'?"),
         ("xyzzy", 2, "No such command 'xyzzy'.\n"),
         ("help csharp", 2, "mhsm help dotnet\n"),
         ("help cermonies", 2, "next: mhsm help ceremonies\n"),
