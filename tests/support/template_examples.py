@@ -57,6 +57,7 @@ EXAMPLES = {
     "uniqueString('A', 'é')": "otnjzbwdtecro",
     "guid('A', 'é')": "b2994be2-8eee-58a6-b77f-0c2b32e79942",
     "dateTimeAdd('2020-01-31 10:00:00Z', 'P1Y1M')": "2021-03-01T10:00:00Z",
+    "dateTimeAdd('2021-03-02 10:00:00Z', '-P13M1D')": "2020-01-31T10:00:00Z",
     "dateTimeAdd('2020-01-31T10:00:00+02:00', '-PT1.5S', 'o')": "2020-01-31T09:59:58.5000000+02:00",
     "dateTimeAdd('01/03/2020', 'PT14H', 'ddd d MMM yy, h:mm tt ''at'' z')": "Fri 3 Jan 20, 2:00 PM at +0",
     "dateTimeFromEpoch(add(dateTimeToEpoch('20300131T100000Z'), 1))": "2030-01-31T10:00:01Z",
