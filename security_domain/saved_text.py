@@ -13,8 +13,11 @@ def decode(data: bytes) -> str:
     """Return UTF-8, UTF-16 or UTF-32 text without its byte-order mark, or raise UnreadableFile."""
     try:
         return data.decode(json.detect_encoding(data)).removeprefix(_MARK)
-    except ValueError:
-        raise UnreadableFile("it must be text in UTF-8 or UTF-16", "save it as UTF-8") from None
+    except UnicodeDecodeError as error:
+        line = error.object[: error.start].decode(error.encoding).count("\n") + 1
+        raise UnreadableFile(
+            f"it must be text in UTF-8 or UTF-16, but line {line} is not", "save it as UTF-8"
+        ) from None
 
 
 def decode_line(data: bytes) -> str:

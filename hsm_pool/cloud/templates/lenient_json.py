@@ -14,6 +14,8 @@ from typing import Any
 from hsm_pool import limits
 from hsm_pool.cloud.templates.errors import TemplateError
 from hsm_pool.cloud.templates.values import INTEGERS
+from security_domain import saved_text
+from security_domain.errors import UnreadableFile
 
 # Each match is a run of strict JSON and the lenient form that ends it, so that Python code runs only for
 # those forms. A string or comment without an end extends to the end of the text, which keeps the time linear.
@@ -49,7 +51,7 @@ def loads(source: bytes | str, place: str = "") -> Any:
         TemplateError: The text is invalid. The message has the line, but none of the text.
     """
     try:
-        text = source if isinstance(source, str) else source.decode(json.detect_encoding(source))
+        text = source if isinstance(source, str) else saved_text.decode(source)
         value = _parse(text.removeprefix("\ufeff"))
         _check_depth(value)
         if _SURROGATE.search(text):
@@ -58,7 +60,7 @@ def loads(source: bytes | str, place: str = "") -> Any:
         problem = error.msg.removesuffix(" at").removesuffix(" starting")
         line = error.lineno if "\n" in error.doc else error.doc.count("\r", 0, error.pos) + 1
         raise TemplateError(f"invalid JSON in line {line}: {problem}", place) from None
-    except UnicodeError:
+    except (UnreadableFile, UnicodeError):
         raise TemplateError("JSON must be valid Unicode, encoded as UTF-8 or UTF-16", place) from None
     except RecursionError:
         raise TemplateError(_TOO_DEEP, place) from None

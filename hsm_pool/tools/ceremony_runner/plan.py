@@ -24,7 +24,6 @@ available and does not need to be declared.
 
 from __future__ import annotations
 
-import codecs
 import hashlib
 import re
 from collections.abc import Mapping
@@ -35,7 +34,8 @@ from typing import Any, Final
 import yaml
 
 from hsm_pool.common.printable import first_unprintable
-from security_domain import fingerprints
+from security_domain import fingerprints, saved_text
+from security_domain.errors import UnreadableFile
 
 PLAN_BYTES_MAX: Final = 64 * 1024
 STEPS_MAX: Final = 200
@@ -51,6 +51,10 @@ DATA_DIRECTORY: Final = "data_directory"
 
 KINDS: Final = ("path", "integer", "text")
 COMMAND: Final = "mhsm"
+
+_FILE_BYTES_MAX = 4 * (PLAN_BYTES_MAX + 1)
+"""The size of the largest plan in UTF-32, with a byte-order mark."""
+_TOO_LARGE = f"the plan has more than {PLAN_BYTES_MAX} bytes"
 
 _NAME = re.compile(r"[a-z][a-z0-9_]{0,39}")
 _PLACEHOLDER = re.compile(r"\{([^{}]*)\}")
@@ -189,11 +193,15 @@ def check_value(parameter: Parameter, value: str) -> str:
 def read_plan(path: Path) -> Plan:
     """Read a plan, or raise PlanRefused or OSError."""
     with path.open("rb") as stream:
-        content = stream.read(2 * PLAN_BYTES_MAX + 1)
-    if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        # Convert only UTF-16. A UTF-8 plan's digest must match its file, including BOM and line endings.
-        content = content.decode("utf-16", "replace").encode()
-    return parse_plan(content)
+        content = stream.read(_FILE_BYTES_MAX + 1)
+    if len(content) > _FILE_BYTES_MAX:
+        raise PlanRefused(_TOO_LARGE)
+    try:
+        utf8 = saved_text.decode(content).encode()
+    except UnreadableFile as error:
+        raise PlanRefused(f"the plan is not readable: {error}; {error.remedy}") from None
+    # A UTF-8 plan's digest must match its file, so it retains the byte-order mark that decoding removes.
+    return parse_plan(content if content.endswith(utf8) else utf8)
 
 
 def parse_plan(data: bytes) -> Plan:
@@ -203,7 +211,7 @@ def parse_plan(data: bytes) -> Plan:
         PlanRefused: The plan is invalid. The message names the step or the line.
     """
     if len(data) > PLAN_BYTES_MAX:
-        raise PlanRefused(f"the plan has more than {PLAN_BYTES_MAX} bytes")
+        raise PlanRefused(_TOO_LARGE)
     try:
         text = data.decode("utf-8")
         _check_events(text)
@@ -211,8 +219,11 @@ def parse_plan(data: bytes) -> Plan:
         document = yaml.safe_load(text)
     except yaml.YAMLError as error:
         mark = error.problem_mark if isinstance(error, yaml.MarkedYAMLError) else None
-        where = f" in line {mark.line + 1}" if mark else ""
-        raise PlanRefused(f"the plan is not YAML{where}") from None
+        where = f" in line {mark.line + 1}, column {mark.column + 1}" if mark else ""
+        raise PlanRefused(
+            f"the plan is not YAML{where}: check for tabs, no-break spaces, control characters, "
+            "Markdown fences, and values with symbols that need single quotes"
+        ) from None
     except (ValueError, RecursionError, OverflowError):  # impossible dates and numbers, not UTF-8
         raise PlanRefused(
             "the plan is not readable as YAML: it must be UTF-8 text with valid dates and numbers"

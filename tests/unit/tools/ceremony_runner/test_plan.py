@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from pathlib import Path
 
 import click
@@ -161,6 +162,33 @@ def test_arbitrary_input_parses_or_raises_plan_refused(data: bytes) -> None:
     except PlanRefused:
         return
     assert plan.text.encode() == data
+
+
+@pytest.mark.parametrize("ending", ["\n", "\r\n"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-be", "utf-32"])
+def test_the_digest_is_that_of_the_file_in_utf_8(tmp_path: Path, encoding: str, ending: str) -> None:
+    text = f"title: Zoë\npurpose: p\nsteps: [{STEP}]\n".replace("\n", ending)
+    (tmp_path / "plan.yaml").write_bytes(text.encode(encoding))
+    plan = read_plan(tmp_path / "plan.yaml")
+    assert plan.title == "Zoë"
+    digested = text.encode(encoding if encoding.startswith("utf-8") else "utf-8")
+    assert plan.digest == hashlib.sha256(digested).hexdigest()
+
+
+@pytest.mark.parametrize(
+    ("content", "problem"),
+    [
+        (f"title: t\npurpose: \ud800p\nsteps: [{STEP}]".encode("utf-16", "surrogatepass"), "line 2 is not"),
+        (f"{HEAD}steps: [{STEP}] # end".encode("utf-16")[:-1], "line 3 is not"),
+        (f"title: t\npurpose: Zoë\nsteps: [{STEP}]".encode("cp1252"), "line 2 is not; save it as UTF-8"),
+        (("#" * 3 * PLAN_BYTES_MAX).encode("utf-16"), f"more than {PLAN_BYTES_MAX} bytes"),
+    ],
+    ids=["unpaired surrogate", "truncated", "cp1252", "too large"],
+)
+def test_damaged_text_is_an_error(tmp_path: Path, content: bytes, problem: str) -> None:
+    (tmp_path / "plan.yaml").write_bytes(content)
+    with pytest.raises(PlanRefused, match=problem):
+        read_plan(tmp_path / "plan.yaml")
 
 
 def _command_of(argv: tuple[str, ...]) -> click.Command | None:
