@@ -5,8 +5,8 @@
     hsm_pool.seed.apply(pool, {"vaults": {"kv1": {"secrets": {"db-password": "hunter2"}}}})
 
 In this package, the ``document`` module parses YAML and JSON into a tree that records line numbers, and
-``secret_files`` parses files that contain only secret names and values. Both use ``mistakes`` to explain
-typing mistakes. ``schema`` and ``object_schema`` validate the tree and convert it to the data classes in
+``secret_files`` parses files that contain only secret names and values. Both use ``mistakes`` to warn of
+changed values. ``schema`` and ``object_schema`` validate the tree and convert it to the data classes in
 ``model``. ``applying`` and ``objects`` compare that data with a pool's contents and write the differences.
 ``template_schema`` and ``deployments`` do the same for templates, ``policy_schema`` and ``policies`` for
 Azure Policy, and ``issuer_schema`` and ``issuers`` for the keys of token issuers.

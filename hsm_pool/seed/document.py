@@ -90,7 +90,7 @@ class Node:
 
         The message does not quote the key, because a mistyped key may be part of a secret.
         """
-        cause = self._value.reading.null_cause or mistakes.entry_cause(self._step.removeprefix("."))
+        cause = self._value.reading.null_cause
         return InvalidSeed(f"{self._location(self._parent_path)}: {with_cause(problem, cause)}", remedy)
 
     @contextmanager
@@ -118,7 +118,7 @@ class Node:
             return {}
         if not isinstance(content, dict):
             form = " of NAME: VALUE entries, not a list" if isinstance(content, list | tuple) else ""
-            raise self._type_error(f"must be a mapping{form}")
+            raise self.error(f"must be a mapping{form}")
         dot = "." if self._path else ""
         return {
             key: Node(value, self.source, line, self.warnings, self._path, dot + key)
@@ -141,7 +141,7 @@ class Node:
         if content is None:
             return []
         if not isinstance(content, list):
-            raise self._type_error("must be a list")
+            raise self.error("must be a list")
         return [
             Node(value, self.source, value.line, self.warnings, self._path, f"[{index}]")
             for index, value in enumerate(content)
@@ -188,13 +188,6 @@ class Node:
         if found is None:
             raise self.error(f"must be one of {', '.join(known.values())}")
         return found
-
-    def _type_error(self, problem: str) -> InvalidSeed:
-        """Return the error for a value that is not a collection. A mistyped entry is read as a string."""
-        content = self._value.content
-        if isinstance(content, str) and (cause := mistakes.entry_cause(content)) and self.line:
-            return replace(self, line=self._value.line).error(f"{problem}: {cause}")
-        return self.error(problem)
 
     @property
     def _path(self) -> str:

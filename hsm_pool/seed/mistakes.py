@@ -1,4 +1,4 @@
-"""Recognizes common typing mistakes in YAML, JSON and dotenv files, for use in errors and warnings.
+"""Recognizes values in YAML, JSON and dotenv files that are valid, but not read as the user typed them.
 
 Every result is a fixed phrase. Nothing is copied from the file or from PyYAML's messages, because an alias, a
 tag or a key may be part of a password.
@@ -6,7 +6,6 @@ tag or a key may be part of a password.
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -19,27 +18,12 @@ WARNINGS_MAX: Final = 20
 
 UNKNOWN_ALIAS: Final = "the alias refers to no earlier value: put a value that starts with * in quotes"
 UNKNOWN_TAG: Final = "YAML tags are not supported: put a value that starts with ! in quotes"
-YAML_BACKSLASH: Final = "a backslash in double quotes starts an escape: use single quotes, or double it"
+_YAML_BACKSLASH: Final = "a backslash in double quotes starts an escape: use single quotes, or double it"
 _JSON_BACKSLASH: Final = "a backslash starts an escape: double it"
 _ANCHOR: Final = "put a value that starts with & in quotes"
 _COMMA: Final = "inside { }, put a value that contains a comma in quotes"
-_FENCE: Final = "remove the Markdown code fence"
-_INVISIBLE: Final = "the line contains a no-break space or another invisible character"
 _SYMBOL: Final = "put a value that starts with a symbol in quotes"
-_UNCLOSED: Final = "the closing quote is missing"
 
-_NOT_AN_ENTRY: Final = (
-    (re.compile("```"), _FENCE),
-    (re.compile("<{7}|={7}|>{7}"), "remove the merge conflict marker"),
-    (re.compile("//|;"), "a comment must start with #"),
-    (re.compile(r"^[\w.-]++:\S"), "a space is missing after the colon"),
-    (re.compile(r"^[\w.-]++\uff1a"), "replace the full-width colon with a colon and a space"),
-    (re.compile(r"^[\w.-]++ *+="), "write NAME: VALUE instead of NAME=VALUE"),
-    (re.compile(r"-[^\s-]"), "a space is missing after the hyphen"),
-)
-
-_LINE_BREAK: Final = re.compile("[\n\x85\u2028\u2029]")
-"""The characters that PyYAML counts as line breaks."""
 _NEAR_COMMENT: Final = re.compile(r"[ \t]#|[ \t]*+#\S")
 """Matches a comment that may be the rest of a value. One with two spaces before it and one after is not."""
 _TIGHT_COMMA: Final = re.compile(r",[^\s}\]]")
@@ -121,7 +105,7 @@ def _yaml_change(text: str, start: int, end: int, column: int, event: yaml.Scala
     source = text[start:end]
     if event.style in {"|", ">"}:
         return "" if event.value else f"the value is read as an empty YAML block: {_SYMBOL}"
-    if event.style == '"' and (change := _escape_change(source, YAML_BACKSLASH)):
+    if event.style == '"' and (change := _escape_change(source, _YAML_BACKSLASH)):
         return change
     if "\n" in source and any(
         line.strip() and following.strip() and len(line) <= _WRAP_COLUMN and not line.endswith("\\")
@@ -142,93 +126,8 @@ def _escape_change(source: str, remedy: str) -> str:
     return f"the value is not stored as typed, because {remedy}" if _ACCIDENTAL_ESCAPE.search(masked) else ""
 
 
-def entry_cause(text: str) -> str:
-    """Return why YAML did not read ``text`` as a mapping entry or a list item, or "" if that is unknown."""
-    line = text.partition("\n")[0].lstrip(" ").removeprefix("- ")
-    if not line.replace("\t", " ").isprintable():
-        return _INVISIBLE
-    return next((cause for pattern, cause in _NOT_AN_ENTRY if pattern.match(line)), "")
-
-
 def path_cause(path: str) -> str:
     """Return a likely reason why no file has this path, or ""."""
     if "\\" in path or not path.isprintable():
         return "the path contains a backslash or an invisible character; separate directories with /"
     return "~ and variables are not expanded in a path" if path.startswith(("~", "$", "%")) else ""
-
-
-def json_remedy(error: json.JSONDecodeError) -> str:
-    """Return how to fix a JSON syntax error."""
-    character = error.doc[error.pos : error.pos + 1]
-    if "escape" in error.msg:
-        return _JSON_BACKSLASH
-    if "control character" in error.msg:
-        return r"write a tab as \t and a line break as \n, and check the closing quote"
-    if character == "`":
-        return _FENCE
-    if not character.isprintable():
-        return _INVISIBLE
-    if character.isalnum() or character in {"'", "\u2018", "\u201c"}:
-        return 'put names and values in straight double quotes, and write a quote inside them as \\"'
-    return "JSON allows no comments and no trailing commas"
-
-
-def yaml_syntax_cause(text: str, error: yaml.MarkedYAMLError, event_line: int) -> tuple[int, str]:
-    """Return the line of the mistake behind a YAML syntax error, and its cause or "".
-
-    The parser often stops after the line with the mistake. ``event_line`` is the line on which the last value
-    that it read starts.
-    """
-    assert error.problem_mark
-    problem, context = error.problem or "", error.context or ""
-    # A scanner error, such as an unclosed quote, is best shown where its token starts.
-    is_in_token = isinstance(error, yaml.scanner.ScannerError) and "escape" not in problem
-    mark = (error.context_mark if is_in_token else None) or error.problem_mark
-    number, character = mark.line + 1, text[mark.index : mark.index + 1]
-    *earlier, before = _LINE_BREAK.split(text[: mark.index])
-    line = before + text[mark.index :].partition("\n")[0]
-    typed = before.strip(" ")
-
-    if character == "\t":
-        inside = "the line contains a tab: use a space, or quotes if the tab is part of a value"
-        return number, inside if typed else "indent with spaces, not tabs"
-    if "quoted scalar" in context:
-        return number, YAML_BACKSLASH if "escape" in problem or line.endswith('\\"') else _UNCLOSED
-    starts_value = typed.endswith(":") and character and character in "&*!|>%@`,]}?-"
-    if starts_value or context.endswith(("tag", "next token")):
-        return number, entry_cause(line) or _SYMBOL
-    if typed.endswith((': "', ": '")) and event_line < number:
-        return event_line, _UNCLOSED
-    if typed.endswith(('"', "'")) and character != ":":
-        return number, "text follows the closing quote: put the whole value in the other kind of quotes"
-    if "flow" in context and error.context_mark:
-        return number if character else event_line, (
-            f"a comma or the closing bracket is missing after the {{ or [ on line "
-            f"{error.context_mark.line + 1}, or a value that contains a symbol needs quotes"
-        )
-    if typed.endswith(("]", "}")):
-        return number, "remove the text after the closing bracket, or put the whole value in quotes"
-    if character == ":" and ": " in before:
-        return number, "put a value that ends with a colon or contains a colon and a space in quotes"
-    if cause := entry_cause(line):
-        return number, cause
-    if character == ":":  # an unquoted value that starts on an earlier line continues up to this colon
-        return _continued_value_cause(earlier, number)
-    if "simple key" in context:
-        return number, "expected NAME: VALUE; start a value of several lines with | and indent its lines"
-    if event_line < number and (cause := entry_cause(earlier[event_line - 1])):
-        return event_line, cause
-    return number, "" if typed else "the indentation does not match that of the earlier lines"
-
-
-def _continued_value_cause(earlier: list[str], number: int) -> tuple[int, str]:
-    for index in reversed(range(len(earlier))):
-        line = earlier[index]
-        if line.strip(" ")[:1] in {"", "#"}:
-            continue
-        if cause := entry_cause(line):
-            return index + 1, cause
-        if ": " not in line:
-            return index + 1, "a colon is missing after the name"
-        break
-    return number, "the line is indented more than the previous entry, which already has a value"

@@ -111,13 +111,7 @@ def decode_text(content: bytes) -> str:
         raise UnreadableFile(
             f"the file is larger than {FILE_BYTES_MAX >> 20} MiB", "split it into smaller files"
         )
-    try:
-        text = decode(content)
-    except UnreadableFile:
-        readable = content.decode(json.detect_encoding(content), errors="replace")
-        line = line_at(readable, readable.find("\ufffd"))
-        raise line_error(line, "the text is not valid UTF-8 or UTF-16", "save the file as UTF-8") from None
-    return text.replace("\r\n", "\n").replace("\r", "\n")
+    return decode(content).replace("\r\n", "\n").replace("\r", "\n")
 
 
 def _list_cause(text: str) -> str:
@@ -128,8 +122,7 @@ def _list_cause(text: str) -> str:
 
 def _validate(entry: Entry) -> None:
     if not _NAME.fullmatch(entry.name):
-        problem = f"a name must have 1-{KEY_ID_LENGTH_MAX} characters of 0-9 a-z A-Z - _"
-        raise line_error(entry.line, with_cause(problem, mistakes.entry_cause(entry.name)))
+        raise line_error(entry.line, f"a name must have 1-{KEY_ID_LENGTH_MAX} characters of 0-9 a-z A-Z - _")
     try:
         size = len(entry.value.encode())
     except UnicodeEncodeError:
@@ -235,10 +228,11 @@ def load_json(text: str) -> object:
     try:
         return json.loads(text, object_pairs_hook=tuple, parse_int=str, parse_float=str)
     except json.JSONDecodeError as error:
+        problem = error.msg.removesuffix(" at").removesuffix(" starting")
         raise line_error(
             error.lineno,
-            f"invalid JSON at column {error.colno}: {error.msg.removesuffix(' at')}",
-            mistakes.json_remedy(error),
+            f"invalid JSON at column {error.colno}: {problem}",
+            "check for comments, trailing commas, Markdown fences, single or curly quotes, and single backslashes",
         ) from None
     except RecursionError:
         raise UnreadableFile("the JSON is nested too deeply") from None
@@ -288,11 +282,7 @@ def _yaml_entries(text: str) -> Iterator[Entry]:
             continue
         if not in_mapping:
             if not isinstance(event, yaml.MappingStartEvent):
-                cause = (
-                    mistakes.entry_cause(event.value)
-                    if isinstance(event, yaml.ScalarEvent)
-                    else _list_cause(text)
-                )
+                cause = _list_cause(text) if isinstance(event, yaml.SequenceStartEvent) else ""
                 raise line_error(line, with_cause("expected a mapping of names to values", cause))
             in_mapping = True
             continue
@@ -327,19 +317,32 @@ def _yaml_scalar(text: str, line: int, event: yaml.NodeEvent, anchors: dict[str,
 def yaml_events(text: str) -> Iterator[tuple[int, yaml.Event]]:
     """Yield each YAML parser event with its line number.
 
-    PyYAML's error messages are replaced, because they quote the file and could reveal a secret.
+    PyYAML's message and its ``problem`` are never shown, because they quote the file and could reveal a
+    secret. Its ``context`` is a fixed phrase, such as "while scanning a quoted scalar".
     """
-    line = 1
     try:
-        for event in yaml.parse(text, yaml.SafeLoader):
-            line = event.start_mark.line + 1 if event.start_mark else line
-            yield line, event
+        loader = yaml.SafeLoader(text)
+        while event := loader.get_event():
+            yield event.start_mark.line + 1, event
     except yaml.MarkedYAMLError as error:
-        line, cause = mistakes.yaml_syntax_cause(text, error, line)
-        raise line_error(line, with_cause("invalid YAML", cause)) from None
+        # The parser may stop long after the mistake, for example if a quote is not closed.
+        start = error.context_mark
+        context = f", {error.context} from line {start.line + 1}, column {start.column + 1}" if start else ""
+        assert error.problem_mark
+        raise _yaml_error(error.problem_mark, context) from None
     except yaml.reader.ReaderError as error:
+        column = error.position - text.rfind("\n", 0, error.position)
         raise line_error(
-            line_at(text, error.position), "YAML does not allow this control character"
+            line_at(text, error.position),
+            f"invalid YAML at column {column}: control characters are not allowed",
         ) from None
     except (ValueError, OverflowError):  # PyYAML does not check the range of \U escapes
-        raise line_error(line, f"invalid YAML: {mistakes.YAML_BACKSLASH}") from None
+        raise _yaml_error(loader.get_mark()) from None
+
+
+def _yaml_error(mark: yaml.Mark, context: str = "") -> UnreadableFile:
+    return line_error(
+        mark.line + 1,
+        f"invalid YAML at column {mark.column + 1}{context}",
+        "check for tabs, no-break spaces, Markdown fences, and values with symbols that need single quotes",
+    )

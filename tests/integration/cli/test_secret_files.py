@@ -84,7 +84,7 @@ REJECTED = [
     ("yaml", "A: *hunter2", "alias"),
     ("yaml", "A: !hunter2", "tags"),
     ("yaml", "A: !!binary hunter2", "tags"),
-    ("yaml", "A: 'hunter2\nB: 2\n", "invalid YAML"),
+    ("yaml", "A: 'hunter2", "invalid YAML"),
     ("yaml", "A: hunter2: 2", "invalid YAML"),
     ("yaml", 'A: "hunter2\\UFFFFFFFF"', "invalid YAML"),
     ("yaml", "A: hunter2\x1b", "control character"),
@@ -106,7 +106,7 @@ def test_an_error_names_the_line_but_not_the_value(file_format: str, third_line:
     ("file_format", "content", "problem"),
     [
         ("dotenv", b"# nothing\n", "no secrets"),
-        ("dotenv", b"A=1\nB=gr\xfcn\n", "line 2: the text is not valid UTF-8"),
+        ("dotenv", b"A=1\nB=gr\xfcn\n", "UTF-8 or UTF-16, but line 2 is not"),
         ("dotenv", b"#" * (FILE_BYTES_MAX + 1), "larger than 4 MiB"),
         ("dotenv", b"#\n" * (LINES_MAX + 1), "more than 200000 lines"),
         ("json", b"\n", "the file is empty"),

@@ -1,10 +1,13 @@
-"""Typing mistakes in seeds: errors name the cause, changed values get a warning, and no value is shown."""
+"""Typing mistakes in seeds: errors give the position, changed values get a warning, and no value is shown."""
 
 from __future__ import annotations
 
 import json
 import random
+import re
+import traceback
 import warnings
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -25,55 +28,23 @@ def secrets(text: str) -> str:
 @pytest.mark.parametrize(
     ("text", "line", "cause"),
     [
-        ("a:\tPW", 4, "contains a tab"),
-        ("a: PW\t\nc: d", 4, "contains a tab"),
-        ("a: PW\tx", 4, "contains a tab"),
-        ("a: b\n\tc: PW", 5, "spaces, not tabs"),
-        (r'a: "C:\Users\PW"', 4, "backslash"),
-        (r'a: "PW\d"', 4, "backslash"),
-        (r'a: "PW\UFFFFFFFF"', 4, "backslash"),
-        (r'a: "PW\"', 4, "backslash"),
         (r"a: {file: files\PW.txt}", 4, "backslash"),
         (r'a: {file: "files\new-PW"}', 4, "backslash"),
         ("a: {file: ~/PW}", 4, "not expanded"),
-        ("\u00a0a: PW", 4, "no-break space"),
-        ("a\u200b: PW", 4, "invisible"),
-        ("a:\u00a0PW", 4, "no-break space"),
-        ("a:PW", 4, "space is missing after the colon"),
-        ("a:PW\n\n# note\nb: c", 4, "space is missing after the colon"),
-        ("a: b\nc:PW\nd: e", 5, "space is missing after the colon"),
-        ("a\uff1aPW", 4, "full-width colon"),
-        ("a=PW", 4, "instead of NAME=VALUE"),
-        ("a: b\nc = PW", 5, "instead of NAME=VALUE"),
-        ("a PW\nb: c", 4, "colon is missing"),
-        ("a: -----BEGIN\nPW\nb: c", 5, "several lines"),
+        ("\u00a0a: PW", 4, "a name must have"),
+        ("a:PW", 3, "must be a mapping"),
         ("a: &PW", 4, "starts with & in quotes"),
         ("a: *PW", 4, "starts with * in quotes"),
         ("a: !PW", 4, "starts with ! in quotes"),
         ("a: #PW", 4, "starts with # in quotes"),
         ("a: [PW]", 4, "starts with [ or { in quotes"),
         ("a: {{PW}}", 4, "starts with [ or { in quotes"),
-        *(
-            (f"a: {value}", 4, "starts with a symbol in quotes")
-            for value in ("&PW$", "*PW$", "!PW!x", "!PW%", "|PW", ">PW", "%PW", "`PW", ",PW", "- PW", "? PW")
-        ),
         ("a: {PW}", 4, "an entry has no value"),
         ("- name: a\n  value: PW", 3, "NAME: VALUE entries, not a list"),
-        ("a: PW:", 4, "ends with a colon"),
-        ("a: [PW]x", 4, "whole value in quotes"),
-        ("a: 'PW's'", 4, "follows the closing quote"),
-        ('a: "PW', 4, "closing quote is missing"),
-        ('a: "PW\nb: "c"', 4, "closing quote is missing"),
         ("{a: Server=x,PW}", 4, "contains a comma in quotes"),
         ("{a: Server=x,Password=PW}", 4, "contains a comma in quotes"),
         ("a: {value: x,PW}", 4, "contains a comma in quotes"),
         ("{a:PW}", 4, "space after each colon"),
-        ("a: {value: ${PW}}", 4, "needs quotes"),
-        ("a: {value: PW", 4, "closing bracket is missing"),
-        ("a: PW\n b: c", 5, "indented more"),
-        (" a: PW\nb: c", 5, "indentation does not match"),
-        ("a: b\n// PW\nc: d", 5, "must start with #"),
-        ("a: b\n<<<<<<< PW\nc: d", 5, "merge conflict"),
     ],
     ids=ascii,
 )
@@ -87,19 +58,67 @@ def test_an_error_names_its_line_and_cause(tmp_path: Path, text: str, line: int,
 
 
 @pytest.mark.parametrize(
-    ("value", "remedy"),
+    ("name", "text", "expected"),
     [
-        (r'"C:\Users"', "backslash"),
-        ('"a\tb"', "tab"),
-        ("'a'", "double quotes"),
-        ('\u00a0"a"', "no-break"),
-        ("```", "fence"),
+        ("seed.yaml", "a: b\n\tc: d", "line 2: invalid YAML at column 1"),
+        ("seed.yaml", "a: b\nc: d: e", "line 2: invalid YAML at column 5"),
+        ("seed.yaml", 'a: b\nc: "\\UFFFFFFFF"', "line 2: invalid YAML at column 7"),
+        (
+            "seed.yaml",
+            "a: b\r\nc: \x1b",
+            "line 2: invalid YAML at column 4: control characters are not allowed",
+        ),
+        (
+            "seed.yaml",
+            "a: 'b\nc: d\n",
+            "line 3: invalid YAML at column 1, while scanning a quoted scalar from line 1, column 4",
+        ),
+        ("seed.json", '{"keys":\n  b}', "line 2: invalid JSON at column 3: Expecting value"),
+        ("seed.json", '{"keys":\n "b', "line 2: invalid JSON at column 2: Unterminated string"),
     ],
+    ids=ascii,
 )
-def test_a_json_error_has_a_remedy_for_its_cause(tmp_path: Path, value: str, remedy: str) -> None:
-    with pytest.raises(seed.InvalidSeed, match="line 2: invalid JSON") as raised:
-        load(tmp_path, f'{{"keys":\n{value}}}', "seed.json")
-    assert remedy in raised.value.remedy
+def test_a_syntax_error_gives_its_line_and_column(
+    tmp_path: Path, name: str, text: str, expected: str
+) -> None:
+    with pytest.raises(seed.InvalidSeed) as raised:
+        load(tmp_path, text, name)
+    assert str(raised.value) == f"{tmp_path / name}: {expected}"
+
+
+_SYNTAX = [*"&*!|>%@`,[]{}?-#:'\"\\\t \n\x1b", ": ", "\\U", "\n%", "\n  "]
+
+
+@pytest.mark.parametrize(
+    ("name", "frame", "parse"),
+    [
+        ("seed.yaml", secrets("a: VALUE\nb: c"), lambda text: list(yaml.parse(text, yaml.SafeLoader))),
+        ("seed.json", '{"vaults": {"kv1": {"secrets": {\n"a": "VALUE"}}}}', json.loads),
+    ],
+    ids=["yaml", "json"],
+)
+def test_a_syntax_error_has_a_position_and_no_character_of_a_secret(
+    tmp_path: Path, request: pytest.FixtureRequest, name: str, frame: str, parse: Callable[[str], object]
+) -> None:
+    """The parsers' own messages quote single characters as well as whole words."""
+    draw = random.Random(request.config.getoption("--seed"))
+    rejected = located = 0
+    for _ in range(500):
+        pieces = draw.choices([*_SYNTAX, *[CANARY, "Ж", "§"] * 3], k=draw.randint(1, 6))
+        text = frame.replace("VALUE", "".join(pieces))
+        try:
+            parse(text)
+        except (yaml.YAMLError, ValueError):
+            rejected += 1
+        else:
+            continue
+        with pytest.raises(seed.InvalidSeed) as raised:
+            load(tmp_path, text, name)
+        shown = "".join([*traceback.format_exception(raised.value), raised.value.remedy])
+        assert not re.search(f"{CANARY}|Ж|§", shown), text
+        located += bool(re.search(r"line \d+: invalid (YAML|JSON) at column \d+", str(raised.value)))
+    # An unknown alias or tag is reported first, even if a syntax error follows it.
+    assert located > 0.8 * rejected > 50
 
 
 @pytest.mark.parametrize("name", ["list.json", "list.yaml"])
