@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import json
 import urllib.error
 from collections.abc import Mapping, Sequence
@@ -15,6 +14,7 @@ from hsm_pool.client.connection import Connection, NotAClientDirectory
 from hsm_pool.common.azure.development_authority import NAME as DEVELOPMENT_AUTHORITY
 from hsm_pool.common.network import issuer_server
 from hsm_pool.common.settings import Identity
+from security_domain.encoding import decode_lenient
 
 __all__ = ["development_attestation", "development_authority"]
 
@@ -184,4 +184,4 @@ def _post(
 def _reached_no_partition(response: Mapping[str, Any]) -> bool:
     """An issuer that cannot check the administrator's role gives its token a critical header."""
     header, separator, _ = response.get("access_token", "").partition(".")
-    return bool(separator) and "crit" in json.loads(base64.urlsafe_b64decode(header + "=="))
+    return bool(separator) and "crit" in json.loads(decode_lenient(header))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import json
 import shlex
 import threading
@@ -17,6 +16,7 @@ from hsm_pool.common.audit.audit_record import TOKEN_PREFIX
 from hsm_pool.console.own_reads import ConsolePool, OwnReads
 from hsm_pool.errors import PermissionDenied
 from hsm_pool.limits import TOKEN_BYTES_MAX
+from security_domain.encoding import decode_lenient
 
 APPLICATION: Final = "application"
 ADMINISTRATOR: Final = "administrator"
@@ -46,7 +46,7 @@ def split_operands(words: Sequence[str]) -> tuple[list[str], list[str]]:
 def token_caller(token: str) -> str:
     """Return the identity that a bearer token has in the audit log, without verifying the token."""
     try:
-        claims = json.loads(base64.urlsafe_b64decode(token.split(".")[1] + "=="))
+        claims = json.loads(decode_lenient(token.split(".")[1]))
         return TOKEN_PREFIX + str(claims.get("oid", claims.get("appid"))).lower()
     except (ValueError, IndexError, AttributeError, RecursionError):
         return ""  # the pool rejects it

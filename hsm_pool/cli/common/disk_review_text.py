@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterable
 from typing import Final
+
+from hsm_pool.common import timestamps
 
 _LAST_SECOND: Final = 253_402_300_799
 
@@ -14,7 +15,7 @@ def last_active(time_ms: int) -> str:
     seconds = time_ms // 1000
     if not 0 < seconds < _LAST_SECOND:
         return ""
-    return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(seconds))
+    return timestamps.from_unix(seconds)
 
 
 def lines(settings: Iterable[str], exceptions: Iterable[str]) -> list[str]:

@@ -28,7 +28,7 @@ from hsm_pool.cli.security_domain.ceremony_progress import DOMAIN_FILE, untested
 from hsm_pool.cli.security_domain.evidence_files import Anchors
 from hsm_pool.client.builders import ceremony_options
 from hsm_pool.client.connection import load_connection
-from hsm_pool.common import durations
+from hsm_pool.common import durations, timestamps
 from hsm_pool.errors import EvidenceRefused, InvalidField
 from hsm_pool.limits import CEREMONY_SECONDS, PARTITIONS
 from hsm_pool.partition.attestation.claims import Claims
@@ -219,7 +219,7 @@ def describe_expiry(claims: Claims) -> str:
 
 
 def _utc(seconds: float) -> str:
-    return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(min(seconds, _LAST_SECOND)))
+    return timestamps.from_unix(min(seconds, _LAST_SECOND))
 
 
 def require_evidence(source: Path, attempt: Attempt, anchors: Anchors, receiver: bytes) -> list[str]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
+from hsm_pool.cli.common.plain_table import align
 from hsm_pool.tools.sweep.outcomes import Outcome
 from hsm_pool.tools.sweep.table import FAILURES, Table
 
@@ -28,7 +29,7 @@ def summary_lines(result: Table[Any]) -> Iterator[str]:
     if result.cases:
         yield ""
         for table in result.tables():
-            yield from _aligned(table)
+            yield from align(table)
             yield ""
     for remark, output in result.remarks():
         yield remark
@@ -44,10 +45,3 @@ def summary_lines(result: Table[Any]) -> Iterator[str]:
 
 def quoted(output: Iterable[str]) -> Iterator[str]:
     return (f"  | {line.expandtabs(4)}" for line in output)
-
-
-def _aligned(rows: list[list[str]]) -> Iterator[str]:
-    """Labels are never wrapped or shortened, because --request takes them."""
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    for row in rows:
-        yield "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip()

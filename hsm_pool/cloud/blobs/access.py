@@ -22,6 +22,7 @@ from hsm_pool.cloud.tenant.principals import Caller, Principals
 from hsm_pool.common.azure import action_patterns, azure_hosts, compat_rules
 from hsm_pool.common.azure.resource_ids import contains
 from hsm_pool.data_directory.cloud_settings import BLOB_DOMAIN
+from security_domain.encoding import decode_lenient
 
 AUDIENCE: Final = "https://storage.azure.com"
 _SIGNED_HEADERS: Final = (
@@ -133,7 +134,7 @@ class Access:
         caller = self._principals.caller(token)
         if caller is None:
             raise self._challenge("InvalidAuthenticationInfo", "The token is invalid or has expired.")
-        claims = json.loads(base64.urlsafe_b64decode(token.split(".")[1] + "=="))
+        claims = json.loads(decode_lenient(token.split(".")[1]))
         host = azure_hosts.normalize(request.headers["host"])
         if claims["aud"].rstrip("/") not in {AUDIENCE, f"https://{host}"}:
             raise self._challenge("InvalidAuthenticationInfo", f"The token's audience must be {AUDIENCE}.")

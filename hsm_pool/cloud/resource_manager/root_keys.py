@@ -6,7 +6,6 @@ attributes. A change that leaves no date, such as a removed role, is dated to th
 
 from __future__ import annotations
 
-import base64
 import secrets
 import threading
 from collections.abc import Collection, Mapping
@@ -23,6 +22,7 @@ from hsm_pool.cloud.resource_manager.key_client import Cause, KeyClient, KeyProb
 from hsm_pool.common.azure import azure_hosts
 from hsm_pool.common.azure.compat_rules import HSM_PURGE_PROTECTION, KEY_ROTATION_DELAY, SQL_HEALING_DELAY
 from hsm_pool.common.azure.resource_ids import ResourceId
+from security_domain.encoding import decode_lenient
 
 MINUTE_MS: Final = 60_000
 _KIND: Final = "rootKeys"
@@ -336,7 +336,7 @@ def _check_valid(key: Document, now_ms: int) -> None:
 
 def _check_type(key: Document, service: Service) -> None:
     public = key["key"]
-    bits = int.from_bytes(base64.urlsafe_b64decode(public.get("n", "") + "==")).bit_length()
+    bits = int.from_bytes(decode_lenient(public.get("n", ""))).bit_length()
     if bits not in service.key_bits or not {"wrapKey", "unwrapKey"} <= set(public["key_ops"]):
         sizes = " or ".join(map(str, service.key_bits))
         message = f"The key must be an RSA key of {sizes} bits that allows wrapKey and unwrapKey."

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import hashlib
 import http.client
 import json
@@ -15,6 +14,7 @@ from typing import Any, Final
 from hsm_pool.client.connection import RestConnection
 from hsm_pool.tools.chaos.checkers.signatures import is_signature
 from hsm_pool.tools.chaos.workloads.workload import RESOLVE_SECONDS, Workload, WorkloadContext
+from security_domain.encoding import decode_lenient, encode
 
 _TIMEOUT_SECONDS: Final = 10.0
 _RETRY_SECONDS: Final = 0.1
@@ -134,11 +134,11 @@ class Rest(Workload):
                     mine.append(name)
             else:
                 digest = hashlib.sha256(rng.randbytes(32)).digest()
-                value = base64.urlsafe_b64encode(digest).rstrip(b"=").decode()
+                value = encode(digest)
                 path = f"/keys/{self._signer}/sign"
                 status, response = caller.call("POST", path, {"alg": "ES256", "value": value})
                 if status == _HTTP_OK:
-                    signature = base64.urlsafe_b64decode(response["value"] + "==")
+                    signature = decode_lenient(response["value"])
                     if not is_signature(self._public_key, digest, signature):
                         self.context.findings.add("wrong answer", "a signature over REST does not verify")
         except _NoResponse as error:
