@@ -232,7 +232,7 @@ def load_json(text: str) -> object:
         raise line_error(
             error.lineno,
             f"invalid JSON at column {error.colno}: {problem}",
-            "check for comments, trailing commas, Markdown fences, single or curly quotes, and single backslashes",
+            "check for comments, trailing commas, Markdown fences, wrong quotes and unescaped backslashes",
         ) from None
     except RecursionError:
         raise UnreadableFile("the JSON is nested too deeply") from None
@@ -322,7 +322,7 @@ def yaml_events(text: str) -> Iterator[tuple[int, yaml.Event]]:
     """
     try:
         loader = yaml.SafeLoader(text)
-        while event := loader.get_event():
+        while event := loader.get_event():  # type: ignore[no-untyped-call]
             yield event.start_mark.line + 1, event
     except yaml.MarkedYAMLError as error:
         # The parser may stop long after the mistake, for example if a quote is not closed.
