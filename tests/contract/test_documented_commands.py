@@ -20,6 +20,7 @@ _COMMAND = re.compile(r"^(?:\.venv/bin/)?(mhsm|mhsm-fabric) (.*)", re.DOTALL)
 _FENCED = re.compile(r"^\s*```sh\n(.*?)^\s*```", re.DOTALL | re.MULTILINE)
 _INLINE = re.compile(r"`([^`]+)`")
 OF_OTHERS = {
+    "--force-new-cluster",
     "--mhsm-access-check",
     "--mhsm-access-output",
     "--mhsm-access-report",

@@ -241,7 +241,7 @@ def transition(status: Status, event: Event) -> Status:
             header = status.header if header is None else header
             status = Status(PartitionState.SERVING, header=header, runtime=runtime, recovery_path=path)
         case StoreUnreachable():
-            status = replace(status, detail="no store member is responding")
+            status = replace(status, detail="no member of the pool's etcd cluster is responding")
         case HeaderRead(None):
             detail = "the security domain has not been downloaded yet"
             status = replace(status, phase=PartitionState.PROVISIONED, detail=detail)

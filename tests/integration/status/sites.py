@@ -137,12 +137,15 @@ class ExternalStore(OneMachine):
         }
         (self.home / "store.json").write_text(json.dumps(store))
         self.options = "--external-store store.json"
-        self.cleanup.enter_context(self._running_etcd())
+        self.start_etcd()
         super().prepare()
 
     def start(self):
-        self.cleanup.enter_context(self._running_etcd())
+        self.start_etcd()
         super().start()
+
+    def start_etcd(self):
+        self.cleanup.enter_context(self._running_etcd())
 
     def etcdctl(self, *words, given=None):
         store = json.loads((self.home / "store.json").read_text())

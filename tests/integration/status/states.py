@@ -399,6 +399,31 @@ def raise_corruption_alarm(site, _):
     return {"STORE_CORRUPT": lambda _: change("DEACTIVATE")}
 
 
+def restore_external_store(site, _):
+    """A restore of the whole cluster loses nothing, but gives it another ID."""
+    site.use("mhsm down")
+    snapshot = site.home / "snapshot.db"
+    assert site.etcdctl("snapshot", "save", snapshot).returncode == 0
+    site.cleanup.close()
+    data = site.home / "hsm/etcd"
+    shutil.rmtree(data)
+    restored = site.etcdctl(
+        "snapshot", "restore", snapshot, f"--data-dir={data}", "--initial-cluster-token=new"
+    )
+    assert restored.returncode == 0, restored
+    site.start_etcd()
+    site.boot(0)
+
+    def accept_cluster(steps):
+        assert "nodes/*/partition/store-cluster.json" in steps[-1]["text"]
+        site.use("mhsm down")
+        for file in site.operator.glob("nodes/*/partition/store-cluster.json"):
+            file.unlink()
+        site.up()
+
+    return {"STORE_FORKED": accept_cluster}
+
+
 def fill_external_store(share, site, _):
     """Another user of the cluster fills it. To stop short of the alarm, the pool gets half of the quota."""
     if share < 1:
@@ -666,5 +691,6 @@ _STATES = (
         **_UNATTENDED,
     ),
     State("repair-halted", fail_again_after_repair, "REPAIR_HALTED", **_ONE, **_UNATTENDED),
+    State("external-store-restored", restore_external_store, "STORE_FORKED", **_EXTERNAL),
 )
 STATES = {state.name: state for state in _STATES}

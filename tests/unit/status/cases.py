@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 from datetime import date
 from pathlib import Path
+from types import SimpleNamespace
 
 from hsm_pool.client.region_pair import Status
 from hsm_pool.common.health.member_health import MemberHealth
@@ -18,8 +19,16 @@ from hsm_pool.status.observations import Files, Observations, PausedProcess
 from hsm_pool.status.redundancy import Problem, Redundancy, StoreMember
 from hsm_pool.status.rows import PartitionStatus
 from mhsm.backup.v1.backup_pb2 import Restore
+from mhsm.pool.v1.pool_pb2 import HealthReport
 from mhsm.security_domain.v1.security_domain_pb2 import Ceremony
 
+ALL = (0, 1, 2)
+CONNECTION = SimpleNamespace(
+    partitions=[
+        SimpleNamespace(index=i, endpoint=f"h{i}:7300", enclave_endpoint=f"h{i}:7302", store_endpoint="")
+        for i in ALL
+    ]
+)
 NODES = {
     "serving": {"state": "SERVING", "fresh": True},
     "no lease": {"state": "SERVING"},
@@ -50,6 +59,10 @@ def observe(*nodes, machines=1, **others):
         row.node_agent_hardening = []
     paused = [PausedProcess("partition", index) for index, node in enumerate(nodes) if node == "paused"]
     return Observations(rows, paused=paused, **others)
+
+
+def reports(sources=ALL, health=("HEALTHY",) * 3, **fields):
+    return {i: HealthReport(store_members=[{"health": each} for each in health], **fields) for i in sources}
 
 
 def advice(observed):

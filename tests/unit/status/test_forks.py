@@ -10,8 +10,7 @@ import pytest
 from hsm_pool.status.diagnosis import diagnose
 from hsm_pool.status.findings import Code, steps_of
 from hsm_pool.status.redundancy import assess
-from tests.unit.status.cases import NODES, observe
-from tests.unit.status.test_redundancy import ALL, CONNECTION, reports
+from tests.unit.status.cases import ALL, CONNECTION, NODES, observe, reports
 
 SHARED = {"applied_sequence": 5, "head": "shared"}
 AHEAD = NODES["ahead"] | {"fresh": False}

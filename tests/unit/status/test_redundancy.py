@@ -1,31 +1,18 @@
 """The failure tolerance and the problems that mhsm status derives from the partitions' health reports."""
 
 from itertools import permutations, product
-from types import SimpleNamespace
 
 import pytest
 
 from hsm_pool.status.redundancy import assess
 from hsm_pool.status.rows import PartitionStatus
-from mhsm.pool.v1.pool_pb2 import HealthReport
-
-ALL = (0, 1, 2)
-CONNECTION = SimpleNamespace(
-    partitions=[
-        SimpleNamespace(index=i, endpoint=f"h{i}:7300", enclave_endpoint=f"h{i}:7302", store_endpoint="")
-        for i in ALL
-    ]
-)
+from tests.unit.status.cases import ALL, CONNECTION, reports
 
 
 def rows(serving=ALL):
     return [
         PartitionStatus(i, state="SERVING", fresh=True) if i in serving else PartitionStatus(i) for i in ALL
     ]
-
-
-def reports(sources=ALL, health=("HEALTHY",) * 3, **fields):
-    return {i: HealthReport(store_members=[{"health": each} for each in health], **fields) for i in sources}
 
 
 def named(found):
