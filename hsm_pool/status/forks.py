@@ -24,6 +24,8 @@ def _is_forked(row: PartitionStatus, others: Sequence[PartitionStatus], has_fore
     others_serve = any(each.can_serve for each in others)
     if row.cause == FaultCause.STORE_ROLLED_BACK:  # it has applied transactions that the pool's cluster lacks
         return others_serve and (row.store_disk_lost or has_foreign_member)
+    if row.cause == FaultCause.STORE_FORKED:
+        return not row.ahead_of_store  # otherwise it is known that the others were rolled back
     digests = {each.head for each in others if each.applied_sequence == row.applied_sequence}
     if not row.applied_sequence or row.head in digests:
         return False

@@ -8,7 +8,7 @@ import pytest
 
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import KeyNotFound
-from tests.integration.node.etcd_procedures.procedures import intact_members_paused, member_of
+from tests.integration.node.etcd_procedures.procedures import member_of, others_paused
 from tests.integration.status import sites
 from tests.integration.status.scripted_operator import Ending, Operator, read_findings
 from tests.support import etcd_by_hand as by_hand
@@ -34,7 +34,9 @@ def split(site, released):
     released.commands(f"mhsm down --data-dir {site.operator}", home=site.home)
     by_hand.restore(snapshot, member_of(site, 2), with_cluster_flags=False)
     released.commands(up, home=site.home)
-    with intact_members_paused(site):
+    with others_paused(
+        site, "partition", "store_member"
+    ):  # so that only partition 2 uses the restored member
         create_key(site, "minority", 2)
     create_key(site, "majority", 0)
     with site.client(0) as client, pytest.raises(KeyNotFound):

@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from hsm_pool import limits
+from hsm_pool.common.health.fault_cause import FaultCause
 from hsm_pool.partition.store import record_levels
 from hsm_pool.partition.store.applied import AppliedState
 from hsm_pool.partition.store.chain import Head
@@ -26,6 +27,10 @@ from mhsm.record.v1 import record_pb2
 _LABEL = b"mhsm/renewal/v1"
 
 
+class _Forked(Tampered):
+    cause = FaultCause.STORE_FORKED
+
+
 def _check_same_history(renewal: record_pb2.Renewal, head: Head) -> None:
     """Raise Tampered if the sender has applied a transaction that this partition's store lacks.
 
@@ -33,7 +38,12 @@ def _check_same_history(renewal: record_pb2.Renewal, head: Head) -> None:
     etcd's members can hold different histories and still replicate renewals to each other.
     """
     sequence = renewal.applied_sequence
-    if sequence > head.sequence or (sequence == head.sequence and renewal.head_digest != head.digest):
+    if sequence == head.sequence and renewal.head_digest != head.digest:
+        raise _Forked(
+            f"partition {renewal.partition_index} has applied another transaction {sequence} than this "
+            "partition: the store's members disagree"
+        )
+    if sequence > head.sequence:
         raise Tampered(
             f"partition {renewal.partition_index} has applied a transaction {sequence} that the store "
             "does not show to this partition: the store was rolled back, or its members disagree"

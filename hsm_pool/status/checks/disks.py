@@ -58,9 +58,8 @@ def alarms(observed: Observations) -> Iterator[Finding]:
 
 
 def rolled_back_store(observed: Observations) -> Iterator[Finding]:
-    ahead = [row for row in observed.rows if row.ahead_of_store]
-    # Without a majority, the store has no data yet. A fork has its own steps.
-    if not ahead or _disks_to_accept(observed) or observed.health.forked:
+    ahead = [row for row in observed.rows if row.ahead_of_store and row.index not in observed.health.forked]
+    if not ahead or _disks_to_accept(observed):  # without a majority, the store has no data yet
         return
     node = _newest(ahead).index
     message = (

@@ -15,6 +15,7 @@ from tests.unit.status.cases import ALL, CONNECTION, NODES, observe, reports
 SHARED = {"applied_sequence": 5, "head": "shared"}
 AHEAD = NODES["ahead"] | {"fresh": False}
 SIGNS = {
+    "saw another digest": ({"state": "QUARANTINED", "fresh": False, "cause": "STORE_FORKED"}, "HEALTHY"),
     "another digest": (SHARED | {"head": "own"}, "HEALTHY"),
     "serves through a foreign member": ({"applied_sequence": 6, "head": "own"}, "FOREIGN"),
     "ahead, and its member is kept down": (AHEAD | {"store_disk_lost": True}, "UNREACHABLE"),

@@ -29,10 +29,11 @@ def stopped(site):
 
 
 @contextmanager
-def intact_members_paused(site):
-    """Pause the members of nodes 0 and 1."""
+def others_paused(site, *names):
+    """Pause these processes of nodes 0 and 1."""
+    process_ids = [site.node(index).process_ids[name] for name in names for index in (0, 1)]
     with ExitStack() as stack:
-        for process_id in filter(None, (site.node(index).process_ids["store_member"] for index in (0, 1))):
+        for process_id in filter(None, process_ids):
             site.signal_process(process_id, signal.SIGSTOP)
             stack.callback(site.signal_process, process_id, signal.SIGCONT)
         yield

@@ -14,7 +14,7 @@ import pytest
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import KeyNotFound, KeyNotUsable, MHSMError
 from mhsm.keys.v1.keys_pb2 import KeyAttributes
-from tests.integration.node.etcd_procedures.procedures import PROCEDURES, intact_members_paused, member_of
+from tests.integration.node.etcd_procedures.procedures import PROCEDURES, member_of, others_paused
 from tests.integration.status import sites
 from tests.integration.status.scripted_operator import Ending, Operator, read_findings
 from tests.support import etcd_by_hand as by_hand
@@ -164,6 +164,6 @@ def test_no_split(parent, procedure):
         site.snapshot = site.home / "snapshot.db"
         by_hand.retry(member_of(site, 0), "snapshot", "save", site.snapshot)
         PROCEDURES[procedure](site, [2])
-        with intact_members_paused(site):  # partition 2 can then reach only its own node's member
+        with others_paused(site, "store_member"):  # partition 2 can then reach only its own node's member
             errors = at_each_partition(site, disable_key, seconds=10)
         assert None not in errors, "a partition has acknowledged a write without two of the pool's members"

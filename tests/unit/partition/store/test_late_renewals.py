@@ -317,8 +317,9 @@ def test_a_renewal_from_another_history_is_detected(now, own_writes):
     schedule.replicas[HOLDER].apply(revision_of(schedule.transaction(HOLDER), len(schedule.history) + 1))
     for _ in range(own_writes):
         schedule.write()
-    with pytest.raises(Tampered, match="members disagree"):
+    with pytest.raises(Tampered, match="members disagree") as raised:
         schedule.commit(renewal(schedule))
+    assert raised.value.cause == ("STORE_FORKED" if own_writes else "TAMPERED")
     with pytest.raises(Tampered, match="members disagree"):
         schedule.load(READER)
     schedule.watching.clear()

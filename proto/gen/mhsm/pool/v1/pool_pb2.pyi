@@ -113,6 +113,8 @@ class _FaultCauseEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_FaultCause
     """The firmware's security version is below the pool's minimum."""
     FAULT_CAUSE_WRONG_BACKUP_KEY: _FaultCause.ValueType  # 6
     """The backup key does not match the security domain. The partition still serves, but takes no backups."""
+    FAULT_CAUSE_STORE_FORKED: _FaultCause.ValueType  # 7
+    """This partition and another have applied different transactions with the same sequence number."""
 
 class FaultCause(_FaultCause, metaclass=_FaultCauseEnumTypeWrapper):
     """Why a partition is quarantined. It is separate from StateCause, whose values older clients must all know."""
@@ -131,6 +133,8 @@ FAULT_CAUSE_FIRMWARE_BELOW_FLOOR: FaultCause.ValueType  # 5
 """The firmware's security version is below the pool's minimum."""
 FAULT_CAUSE_WRONG_BACKUP_KEY: FaultCause.ValueType  # 6
 """The backup key does not match the security domain. The partition still serves, but takes no backups."""
+FAULT_CAUSE_STORE_FORKED: FaultCause.ValueType  # 7
+"""This partition and another have applied different transactions with the same sequence number."""
 Global___FaultCause: _TypeAlias = FaultCause  # noqa: Y015
 
 @_typing.final
