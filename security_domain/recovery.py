@@ -67,7 +67,6 @@ class Recovery:
         purpose: What the shares are for. Shares submitted for another purpose are rejected.
         detail: For a share rotation, the digest of the new officers; see
             :class:`~security_domain.submission.Context`.
-        earlier_detail: For a disk recovery, another detail to accept.
 
     Raises:
         InvalidFile: The file is not a security domain.
@@ -83,7 +82,6 @@ class Recovery:
         everyone: bool = False,
         purpose: str = RECOVERY,
         detail: bytes = b"",
-        earlier_detail: bytes = b"",
     ) -> None:
         self._domain = container.parse(file)
         self._exchange_key = exchange_key or X25519PrivateKey.generate()
@@ -92,7 +90,6 @@ class Recovery:
             self._exchange_key.public_key().public_bytes_raw(),
             purpose,
             detail,
-            earlier_detail=earlier_detail,
             pool_id=self._domain.pool_id,
             generation=self._domain.generation,
         )

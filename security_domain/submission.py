@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
-from typing import Any, Self
+from dataclasses import dataclass
+from typing import Any
 
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes
@@ -75,14 +75,6 @@ class AttemptContext:
     """The kind of ceremony that the officer approves by submitting the share: one of :data:`PURPOSES`."""
     detail: bytes = b""
     """The digest of a share rotation's new officers and quorum, or of a recovered disk; otherwise b""."""
-    earlier_detail: bytes = field(default=b"", kw_only=True)
-    """Another ``detail`` that a recovery accepts: :attr:`RecoveredDisk.earlier_digest`."""
-
-    def with_detail(self, detail: bytes) -> Self:
-        """Return the context in which to verify a submission that states ``detail``."""
-        if detail and detail == self.earlier_detail:
-            return replace(self, detail=detail)
-        return self
 
     def __post_init__(self) -> None:
         """Validate the fields.
@@ -181,7 +173,7 @@ class RecoveredDisk:
     testing: bool
     last_active_ms: int = 0
     settings: tuple[str, ...] = ()
-    """Empty if the pool or the officer's tool is of release 1.7, which has only the first five fields."""
+    """Empty in a stored pool whose recovery 1.7 began, which recorded only the first five fields."""
     exceptions: tuple[str, ...] = ()
 
     @property
@@ -195,7 +187,7 @@ class RecoveredDisk:
 
     @property
     def earlier_digest(self) -> bytes:
-        """The ``detail`` of a submission that covers only the first five fields."""
+        """The digest of the first five fields, which is a part of :attr:`digest`."""
         fields = (self.pool_id, self.sequence, self.head_digest, self.missing_sequence, int(self.testing))
         return hashlib.sha256(bind("mhsm-sd/recovered-disk/v1", *fields)).digest()
 
@@ -334,7 +326,6 @@ def open_submission(
         raise SubmissionRefused(
             "the submission is for another attempt at the ceremony, not the current one", officer
         )
-    context = context.with_detail(detail)
     if (fields["purpose"], detail) != (context.purpose, context.detail):
         raise SubmissionRefused(
             "the officer approved a different purpose, disk or set of new officers than this ceremony has",

@@ -67,7 +67,7 @@ def _symmetric_key(file: bytes, encoding: str) -> KeyMaterial:
     key = _read(file, encoding)
     if len(key) not in _OCT_BYTES:
         raise UnreadableFile(f"the file must hold a key of 16, 24 or 32 bytes in {encoding} encoding")
-    return KeyMaterial({"octets": key}, written_as="" if encoding == RAW else encoding)
+    return KeyMaterial({"key_bytes": key}, written_as="" if encoding == RAW else encoding)
 
 
 def _read(file: bytes, encoding: str) -> bytes:

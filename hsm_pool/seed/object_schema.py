@@ -198,7 +198,7 @@ def key(node: Node, vault: str, name: str, files: Files) -> Key:
             if parsed.is_jwk and not operations:
                 operations = tuple(jwk.operations(content))
             (material,) = parsed.material.values()
-            is_symmetric = "octets" in parsed.material
+            is_symmetric = "key_bytes" in parsed.material
             importer = key_generation.import_symmetric if is_symmetric else key_generation.import_pkcs8
             imported = importer(SecretBytes(material))
         key_type, curve, size_bits = imported.key_type, imported.curve, imported.size_bits

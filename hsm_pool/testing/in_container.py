@@ -67,7 +67,6 @@ def publish(pool: ManagedHSM, groups: Sequence[Sequence[int]]) -> dict[str, Any]
         "ports": ports,
         "directory": str(directory),
         "files": {str(file): file.read_bytes() for file in files},
-        "bundle": variables["SSL_CERT_FILE"],
     }
 
 

@@ -25,7 +25,6 @@ class AzureRecovery:
         exchange_key: The private key, generated for this run, to which officers encrypt their shares.
         purpose: What the shares are for. Shares submitted for another purpose are rejected.
         detail: For a share rotation, the digest of the new officers and quorum; otherwise b"".
-        earlier_detail: For a disk recovery, another detail to accept.
 
     Raises:
         InvalidFile: The document is not a valid security-domain document.
@@ -40,7 +39,6 @@ class AzureRecovery:
         *,
         purpose: str = RECOVERY,
         detail: bytes = b"",
-        earlier_detail: bytes = b"",
     ) -> None:
         self._document = azure_document.parse(document)
         self._exchange_key = exchange_key
@@ -49,7 +47,6 @@ class AzureRecovery:
             exchange_key.public_key().public_bytes_raw(),
             purpose,
             detail,
-            earlier_detail=earlier_detail,
             document_digest=self._document.digest,
         )
         self._shares: dict[str, Secret] = {}

@@ -176,7 +176,6 @@ def open_submission(
         raise SubmissionRefused(
             "the submission is for another attempt at the ceremony, not the current one", thumbprint
         )
-    context = context.with_detail(detail)
     if (fields["purpose"], detail) != (context.purpose, context.detail):
         raise SubmissionRefused(
             "the officer approved a different purpose, disk or set of new officers than this ceremony has",

@@ -210,7 +210,7 @@ def _read_key_file(
 
             operations = list(jwk.operations(content))
     if parsed.written_as:
-        bits = len(parsed.material["octets"]) * 8
+        bits = len(parsed.material["key_bytes"]) * 8
         echo(f"{file} is read as {parsed.written_as}: a key of {bits} bits", err=True)
     return parsed.material, operations
 

@@ -179,7 +179,7 @@ def encode(resources: Resources) -> bytes:
     stored = {
         "format": _FORMAT,
         "groups": list(map(asdict, resources.groups.values())),
-        "managed_hsms": list(map(_hsm_fields, resources.hsms.values())),
+        "managed_hsms": list(map(asdict, resources.hsms.values())),
         "first_pool_tags": resources.first_pool_tags,
         "first_pool_purge_protection": resources.first_pool_purge_protection,
         "first_pool_identity": resources.first_pool_identity,
@@ -202,13 +202,6 @@ def _stored_extension(stored: Mapping[str, str] | None) -> Extension | None:
     if stored is None:
         return None
     return Extension(**stored)
-
-
-def _hsm_fields(hsm: ManagedHsm) -> dict[str, Any]:
-    fields = asdict(hsm)
-    if hsm.extension is None:
-        del fields["extension"]  # older releases reject unknown fields
-    return fields
 
 
 class Store:

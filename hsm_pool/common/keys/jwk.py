@@ -38,7 +38,7 @@ _OPERATIONS = {operation.azure_name.lower(): operation for operation in KeyOpera
 def material(jwk: Mapping[str, Any] | bytes) -> dict[str, bytes]:
     """Convert a private or symmetric JWK to key material for the client's ``import_key`` method.
 
-    The result is a dict with one keyword argument for that method: ``pkcs8_der`` or ``octets``.
+    The result is a dict with one keyword argument for that method: ``pkcs8_der`` or ``key_bytes``.
 
     ``kty`` may use Azure's names (RSA-HSM, EC-HSM, oct-HSM), and ``crv`` may use OpenSSL's or Azure's curve
     names. Usage fields (``key_ops``, ``alg``, ``kid``) are ignored here and must be passed to the import
@@ -67,7 +67,9 @@ def material(jwk: Mapping[str, Any] | bytes) -> dict[str, bytes]:
             return {"pkcs8_der": _rsa_der(given)}
         key = _KINDS[kind].import_key({"kty": "oct" if kind == "OCT" else kind, **given})
         return (
-            {"octets": key.raw_value} if isinstance(key, OctKey) else {"pkcs8_der": key.as_der(private=True)}
+            {"key_bytes": key.raw_value}
+            if isinstance(key, OctKey)
+            else {"pkcs8_der": key.as_der(private=True)}
         )
     except (JoseError, UnreadableFile, ValueError, KeyError, TypeError, AttributeError):
         raise _import_error("the values of its fields do not form a valid key") from None

@@ -1,6 +1,6 @@
 """The option ``--metrics-address``: where partitions serve their metrics besides loopback.
 
-Like :mod:`~hsm_pool.common.azure.rest_formats`, it has a file of its own, which older firmware images ignore.
+It has a file of its own, which older firmware images ignore.
 """
 
 from __future__ import annotations

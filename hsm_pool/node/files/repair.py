@@ -12,9 +12,10 @@ from cryptography import x509
 
 from hsm_pool.client import region_files
 from hsm_pool.common import logs
-from hsm_pool.common.azure import region
+from hsm_pool.common.azure import region, rest_formats
 from hsm_pool.common.files import spare_files
 from hsm_pool.common.files.atomic_write import create_directories, remove_durably, write_atomically
+from hsm_pool.common.files.regular_files import read_own_file
 from hsm_pool.data_directory import cloud_settings, nested_pools
 from hsm_pool.data_directory.pool_files import PLATFORM_ROOT, DirectoryRefused, local_nodes, pool_settings
 from hsm_pool.node.files import damage, inventory, table
@@ -43,6 +44,7 @@ def before_start(directory: Path) -> list[damage.Damage]:
         for path in inventory.restore_settings(each_pool):
             _log.warning("restored a file from the inventory", file=str(path))
     pool = pool_settings(directory)
+    _select_azure_formats(directory)
     found = damage.find(directory, pool)
     if fatal := [each for each in found if each.stops == "pool"]:
         raise DirectoryRefused(f"{damage.describe(fatal)}; mhsm up shows the remedy")
@@ -67,6 +69,16 @@ def before_start(directory: Path) -> list[damage.Damage]:
     for name in table.existing(directory, [f"{region_files.DIRECTORY}/*/link"]):
         _pin_primary(region_files.RegionFiles(directory, Path(name).parent.name))
     return [each for each in found if not each.is_reissued]
+
+
+def _select_azure_formats(directory: Path) -> None:
+    for name in table.existing(directory, ["nodes/N/pki"]):
+        file = directory / name / rest_formats.FILE
+        with suppress(OSError):
+            if read_own_file(file, len(rest_formats.AZURE)) == rest_formats.AZURE:
+                continue
+        with suppress(OSError):  # a full disk must not stop the pool
+            write_atomically(file, rest_formats.AZURE)
 
 
 def _add_safeguards(directory: Path, damaged: set[str]) -> None:

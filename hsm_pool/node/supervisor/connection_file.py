@@ -71,12 +71,7 @@ def _content(pool: PreparedPool, processes: PoolProcesses) -> dict[str, Any]:
         },
         "fabric_controller": _fabric_controller(pool, processes.controller),
         **({"region_stopped": True} if processes.region_stopped else {}),
-        "supervisor": {
-            "process_id": os.getpid(),
-            "host": os.uname().nodename,
-            "can_hold_faults": True,
-            "can_await_requests": True,
-        },
+        "supervisor": {"process_id": os.getpid(), "host": os.uname().nodename},
         "failures": _failures(pool, processes),
         "users": {"separated": pool.users is not None, "reason": pool.not_separated},
         "disabled_hardening": process_environment.disabled_measures(),

@@ -57,9 +57,7 @@ class SharedPort:
         self._polled_at = time.monotonic()
         # With SO_REUSEPORT, bind alone would succeed next to another pool of the same user.
         if first_taken([f"{address}:{port}"]):
-            message = (
-                "the pool's REST port is taken; free it, or choose another with mhsm up --rest-port PORT"
-            )
+            message = "the pool's REST port is taken; free it, or choose another with mhsm up --port PORT"
             raise OSError(errno.EADDRINUSE, message, f"{address}:{port}")
         self._sockets = [_bind(address, port) for _ in range(PARTITIONS)]
 

@@ -68,7 +68,7 @@ def with_purposes(
     for path in (
         *cloud_identity.files(partition),
         cloud_identity.release_signer_file(partition),
-        rest_formats.partition_file(partition),
+        rest_formats.partition_file(partition),  # for firmware images of 1.9 and earlier
         metrics_address.partition_file(partition),
         _policy_directory(partition),  # the owner may add a policy at any time
     ):

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from . import launcher, running
+from . import running
 
 if TYPE_CHECKING:
     from hsm_pool.seed import Applied
@@ -77,7 +77,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption("--mhsm-access-output", metavar="FILE", help=output)
     check = "fail if the access report is incomplete, or needs more than this saved JSON report"
     group.addoption("--mhsm-access-check", metavar="FILE", help=check)
-    launcher.add_options(parser)
+    parser.addini("mhsm_executable", "the mhsm program that pytest-mhsm runs; by default, that on the PATH")
+    parser.addini("mhsm_image", "run the simulator in this container image, with Docker or Podman")
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -300,11 +301,8 @@ def managed_hsm_chaos(_mhsm_pool: Session, request: pytest.FixtureRequest) -> It
 
     The pool is returned to a healthy state after the test.
     """
-    options = {}
-    if request.config.getoption("mhsm_fail_on_miss") or request.config.getini("mhsm_fail_on_miss"):
-        options["fail_on_miss"] = True  # older simulators reject it
-    chaos = _mhsm_pool.chaos(request.node.nodeid, **options)
+    fail_on_miss = request.config.getoption("mhsm_fail_on_miss") or request.config.getini("mhsm_fail_on_miss")
+    chaos = _mhsm_pool.chaos(request.node.nodeid, fail_on_miss=fail_on_miss)
     yield chaos
     chaos.heal()
-    if hasattr(chaos, "report_unentered_holds"):  # older simulators lack it
-        chaos.report_unentered_holds()
+    chaos.report_unentered_holds()

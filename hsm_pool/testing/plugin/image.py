@@ -10,7 +10,6 @@ import secrets
 import shlex
 import shutil
 import socket
-import ssl
 import subprocess
 import tempfile
 from contextlib import closing
@@ -112,9 +111,7 @@ class ImageLauncher(Launcher):
         return ["run", f"--name={self._name}", *options, *ports]
 
     def pool_started(self, session: Any) -> None:
-        merges_trust = hasattr(session, "inherit_trust")  # an older image does not
-        if merges_trust:
-            session.inherit_trust(host_files.read_trust(self.environment))
+        session.inherit_trust(host_files.read_trust(self.environment))
         pool = session.publish(self._groups)
         listing = self._call("port", self._name).stdout
         host_ports = dict(re.findall(r"([0-9]{1,5})/tcp -> 127\.0\.0\.1:([0-9]+)", listing))
@@ -122,9 +119,6 @@ class ImageLauncher(Launcher):
             self._ports[str(pool_port)] = host_ports.get(str(container_port), "0")
             _check_reachable(int(self._ports[str(pool_port)]))
         self._pool_path = re.compile(rf"(=?){re.escape(pool['directory'])}/?([\w./-]*)")
-        # The bundle replaces the tests' trust store, so it needs this machine's CAs too.
-        if not merges_trust and (trusted := ssl.get_default_verify_paths().cafile):
-            pool["files"][pool["bundle"]] += b"\n" + Path(trusted).read_bytes()
         for name, content in pool["files"].items():
             file = Path(self.localize(name))
             file.parent.mkdir(parents=True, exist_ok=True)

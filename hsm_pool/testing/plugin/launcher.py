@@ -43,11 +43,6 @@ class Launcher:
         """Clean up after the server has ended."""
 
 
-def add_options(parser: pytest.Parser) -> None:
-    parser.addini("mhsm_executable", "the mhsm program that pytest-mhsm runs; by default, that on the PATH")
-    parser.addini("mhsm_image", "run the simulator in this container image, with Docker or Podman")
-
-
 def choose(config: pytest.Config) -> Launcher | None:
     """Return the launcher that the options select, or None to use the simulator's classes in this process."""
     if __package__ != "pytest_mhsm":

@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import dataclasses
 from functools import cache
-from types import SimpleNamespace
 from typing import Any, Final
 
 _CLASS: Final = "_class"
-"""It is sent among the attributes, so that older plugins still understand the message."""
 
 
 def describe(record: Any) -> dict[str, Any]:
@@ -22,8 +20,6 @@ def describe(record: Any) -> dict[str, Any]:
 def rebuild(description: dict[str, Any]) -> Any:
     """Return an object that compares, hashes and prints like the original."""
     attributes = dict(description)
-    if _CLASS not in attributes:  # from an older simulator
-        return SimpleNamespace(**attributes)
     record: Any = object.__new__(_create_class(*attributes.pop(_CLASS)))
     vars(record).update(attributes)
     return record

@@ -11,13 +11,13 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
-from importlib import import_module
+from importlib import import_module, metadata
 from pathlib import Path
 from queue import Empty
 from typing import IO, Any, Final
 
 from . import SimulatorError, host_files, records, values
-from .channel import PROTOCOL, Channel, Message
+from .channel import Channel, Message
 from .launcher import Launcher
 
 __tracebackhide__ = True
@@ -59,15 +59,16 @@ class Server:
         self._logger.start()
 
     def connect(self) -> Any:
-        """Check the server's protocol, and return its Session."""
+        """Check the server's version, and return its Session."""
         greeting = None
         with suppress(Empty):
             greeting = self._channel.greeting.get(timeout=self._launcher.start_seconds)
-        if not greeting or "protocol" not in greeting:
+        if not greeting or "version" not in greeting:
             raise self._failure(f"did not start, or is older than this plugin. {self._launcher.remedy}")
-        if greeting["protocol"] != PROTOCOL:
-            found = f"(version {greeting.get('version')}) has protocol {greeting['protocol']}"
-            raise self._failure(f"{found}, but this plugin needs {PROTOCOL}. {self._launcher.remedy}")
+        if (found := greeting["version"]) != (needed := _plugin_version()):
+            raise self._failure(
+                f"has version {found}, but this plugin needs {needed}. {self._launcher.remedy}"
+            )
         return self._decode(greeting["session"])
 
     def call(self, target: int, member: str, /, *arguments: Any, **options: Any) -> Any:
@@ -162,6 +163,10 @@ class _Remote:
 
     def __del__(self) -> None:
         self._server.release(self._number)
+
+
+def _plugin_version() -> str:
+    return metadata.version("pytest-mhsm" if __package__ == "pytest_mhsm" else "mhsm-pool-simulator")
 
 
 def _detach(pipe: IO[bytes]) -> None:

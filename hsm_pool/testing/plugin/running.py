@@ -97,9 +97,9 @@ class Run:
     def _options(self) -> dict[str, Any]:
         ini = self._config.getini
         exempt = [*ini("mhsm_strict_except"), *self.flags.mhsm_strict_except]
-        client = {"client_id": ini("mhsm_client_id"), "client_secret": ini("mhsm_client_secret")}
         return {
-            **{name: value for name, value in client.items() if value},  # older simulators reject these
+            "client_id": ini("mhsm_client_id"),
+            "client_secret": ini("mhsm_client_secret"),
             "seed_files": ini("mhsm_seed_files"),
             "policy": self.policy,
             "strict": bool(exempt or self.flags.mhsm_strict or ini("mhsm_strict")),

@@ -248,7 +248,7 @@ COMPONENTS: Final[Mapping[str, Schema]] = {
     "KeyOperationResult": response_object(
         {"alg": text("As in the request"), "kid": _KEY_ID, "value": text("The result, in base64url")},
         {
-            "jws": text("Secure unwrap only: the result as a JWS, which is also the value in 1.1's formats"),
+            "jws": text("Secure unwrap only: the result as a JWS"),
             "iv": base64url("Initialization vector"),
             "tag": base64url("Authentication tag"),
             "aad": base64url("Additional data, as in the request"),

@@ -44,7 +44,7 @@ def test_an_rsa_jwk_converts_to_the_same_key(kind: str) -> None:
 @pytest.mark.parametrize("kind", ["oct", "oct-HSM"])
 def test_an_oct_jwk_converts_to_the_same_bytes(kind: str) -> None:
     generated = OctKey.generate_key(256)
-    assert jwk.material(fields(generated, kty=kind)) == {"octets": generated.raw_value}
+    assert jwk.material(fields(generated, kty=kind)) == {"key_bytes": generated.raw_value}
 
 
 JUNK: list[Any] = [

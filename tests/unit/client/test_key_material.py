@@ -42,7 +42,7 @@ HEX, BASE64 = KEY.hex().encode(), base64.b64encode(KEY)
     ],
 )
 def test_symmetric_key_files_decode_to_the_stored_bytes(file: bytes, data: bytes) -> None:
-    assert key_material.material_of(file).material == {"octets": data}
+    assert key_material.material_of(file).material == {"key_bytes": data}
 
 
 def test_an_ambiguous_encoding_is_not_guessed() -> None:
@@ -54,8 +54,8 @@ def test_an_ambiguous_encoding_is_not_guessed() -> None:
         with pytest.raises(UnreadableFile, match=ways) as refused:
             key_material.material_of(text)
         assert "--encoding" in refused.value.remedy
-    assert key_material.material_of(HEX[:32], "hex").material == {"octets": KEY[:16]}
-    assert key_material.material_of(HEX[:32], "raw").material == {"octets": HEX[:32]}
+    assert key_material.material_of(HEX[:32], "hex").material == {"key_bytes": KEY[:16]}
+    assert key_material.material_of(HEX[:32], "raw").material == {"key_bytes": HEX[:32]}
     with pytest.raises(UnreadableFile):
         key_material.material_of(KEY, "hex")
 

@@ -33,7 +33,7 @@ ATTESTATION = {"certificatePemFile": "", "privateKeyAttestation": "", "version":
 READERS = {
     "byok": lambda text: key_transfer.parse(blob(ciphertext=text)).ciphertext,
     "rest": lambda text: JsonFields({"value": text}).base64url("value"),
-    "jwk": lambda text: jwk.material({"kty": "oct", "k": text})["octets"],
+    "jwk": lambda text: jwk.material({"kty": "oct", "k": text})["key_bytes"],
     "key file": lambda text: key_material._read(text.encode(), "base64"),
     "certificate file": lambda text: pem.from_base64(text.encode()),
     "officer": lambda text: security_domain_routes._certificate({"x5c": [text]}),

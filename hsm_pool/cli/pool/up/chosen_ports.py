@@ -20,12 +20,12 @@ from hsm_pool.node.provisioning import ports
 def check_new_pool(directory: Path, chosen: Mapping[str, int]) -> None:
     _check_distinct(chosen, ())
     for option, port in chosen.items():
-        if option == "--rest-port":  # like the stored ports at a start, it may be about to be released
-            wait_until(lambda: not _taken(chosen["--rest-port"]), pool_start.PORT_SECONDS)
+        if option == "--port":  # like the stored ports at a start, it may be about to be released
+            wait_until(lambda: not _taken(chosen["--port"]), pool_start.PORT_SECONDS)
         taken = _taken(port)
         if taken is None or pool_files.is_pool(directory):  # a concurrent command has started this pool
             continue
-        if option == "--rest-port":
+        if option == "--port":
             fail(*start_failures.explain_port_in_use(taken, is_rest_port=True), UNREACHABLE)
         _reject(option, taken)
 
@@ -37,8 +37,8 @@ def check(directory: Path, chosen: Mapping[str, int], cloud: CloudSettings) -> s
         stored["--payment-port"] = _port_of(payment.shared_endpoint)
         stored["--payment-plain-port"] = _port_of(payment.plain_endpoint)
     used = set(map(_port_of, ports.endpoints_without_gateway(directory))) - set(stored.values())
-    with suppress(pool_files.DirectoryRefused):  # --rest-port replaces a damaged file
-        stored["--rest-port"] = ports.stored_rest_port(directory)
+    with suppress(pool_files.DirectoryRefused):  # --port replaces a damaged file
+        stored["--port"] = ports.stored_rest_port(directory)
     used |= {port for option, port in stored.items() if option not in chosen}
     _check_distinct(chosen, used)
     for option, port in chosen.items():

@@ -6,7 +6,6 @@ import os
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from hsm_pool.common.azure import rest_formats
 from hsm_pool.common.files.atomic_write import remove_durably, write_atomically
 from hsm_pool.common.files.regular_files import read_own_file, set_file_owner
 from hsm_pool.common.network import metrics_address
@@ -26,7 +25,6 @@ _IN_FIRST_POOL: Final = (
     cloud_settings.FILE,
     ports.REST_PORT_FILE,
     f"nodes/N/{node_settings.PARTITION_FILE}",
-    f"nodes/N/pki/{rest_formats.FILE}",
     f"nodes/N/pki/{metrics_address.FILE}",
     "nodes/N/firmware/root.json",
     f"token-issuer/{development_client.CLIENT_ID_FILE}",

@@ -20,7 +20,7 @@ def explain_port_in_use(port: TakenPort, *, is_rest_port: bool = False) -> tuple
             owner = f"the pool in {port.data_directory}"
         return (
             f"the pool's REST port {port.endpoint} is taken by {owner}",
-            "free the port and run mhsm up again, or change the pool's URL: mhsm up --rest-port PORT",
+            "free the port and run mhsm up again, or change the pool's URL: mhsm up --port PORT",
         )
     if port.data_directory:
         text = f"port {port.endpoint} is taken by the pool in {port.data_directory}"

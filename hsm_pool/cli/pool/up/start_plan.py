@@ -44,7 +44,7 @@ class Request:
     def ports(self) -> dict[str, int]:
         """The chosen ports by option. 0 turns a port off."""
         ports = {
-            "--rest-port": self.pool.rest_port,
+            "--port": self.pool.rest_port,
             "--proxy-port": self.cloud.get("proxy_port"),
             "--grpc-port": self.cloud.get("grpc_port"),
             "--payment-port": self.payment.payment_port,

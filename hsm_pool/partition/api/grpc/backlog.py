@@ -73,7 +73,7 @@ class _Inline(ThreadPoolExecutor):
 def _rejecting_handler(message: str) -> Any:
     def reject(_: object, context: grpc.ServicerContext) -> None:
         error = Overloaded(message).retry_after(limits.RETRY_SECONDS_MAX)
-        context.abort_with_status(final_status(error, context.invocation_metadata))
+        context.abort_with_status(final_status(error))
 
     # The handler never reads or blocks, so it runs inline instead of being queued.
     reject.experimental_thread_pool = _Inline(1)  # type: ignore[attr-defined]

@@ -149,7 +149,7 @@ class PipelineInterceptor(grpc.ServerInterceptor):
         observed.code = failure.code
         if self._bare_errors:
             context.abort(getattr(grpc.StatusCode, failure.code), "")
-        context.abort_with_status(final_status(failure, context.invocation_metadata))
+        context.abort_with_status(final_status(failure))
 
     def _unary(self, handle: Any, parse: Any, method: str) -> Any:
         def serve(messages: Iterator[bytes], context: grpc.ServicerContext) -> Any:

@@ -114,8 +114,8 @@ class Form(Enum):
 def material_of_jwk(fields: Mapping[str, Any]) -> tuple[Form, bytes]:
     """Return the format and key material of a private or symmetric JSON Web Key."""
     material = jwk.material(fields)
-    if "octets" in material:
-        return Form.KEY_BYTES, material["octets"]
+    if "key_bytes" in material:
+        return Form.KEY_BYTES, material["key_bytes"]
     return Form.PKCS8_DER, material["pkcs8_der"]
 
 

@@ -121,14 +121,12 @@ class OpenCommand(_message.Message):
     AZURE_SECURITY_DOMAIN_FILE_FIELD_NUMBER: _builtins.int
     SEALED_POOL_KEYS_FIELD_NUMBER: _builtins.int
     EPOCH_FIELD_NUMBER: _builtins.int
-    GIVE_KEYS_FIELD_NUMBER: _builtins.int
     NEW_OFFICER_CERTIFICATES_DER_FIELD_NUMBER: _builtins.int
     NEW_REQUIRED_FIELD_NUMBER: _builtins.int
     TRANSFER_KEY_NAME_FIELD_NUMBER: _builtins.int
     ALL_NEW_OFFICERS_FIELD_NUMBER: _builtins.int
     LIFETIME_SECONDS_FIELD_NUMBER: _builtins.int
     DISK_DIGEST_FIELD_NUMBER: _builtins.int
-    EARLIER_DISK_DIGEST_FIELD_NUMBER: _builtins.int
     PURPOSE_FIELD_NUMBER: _builtins.int
     security_domain_file: _builtins.bytes
     """The security domain file; empty if a restore blob or the Azure-format document contains it."""
@@ -140,8 +138,6 @@ class OpenCommand(_message.Message):
     """The pool's keys, HPKE-encrypted to the recovery key. They must decrypt successfully. Empty in a new pool."""
     epoch: _builtins.int
     """Epoch that they are bound to."""
-    give_keys: _builtins.bool
-    """True in a recovery. It tells a child of release 1.8 or earlier what later ones read from the purpose."""
     new_required: _builtins.int
     """For a share rotation: the new quorum."""
     transfer_key_name: _builtins.str
@@ -152,12 +148,8 @@ class OpenCommand(_message.Message):
     """The attempt's lifetime, which the transfer key's certificate must cover."""
     disk_digest: _builtins.bytes
     """For a disk recovery: the digest of what the officers approve."""
-    earlier_disk_digest: _builtins.bytes
-    """The digest without the settings, which the officers' tools of release 1.7 sign."""
     purpose: _builtins.str
-    """What the officers sign: "recovery", "disk_recovery", "verification" or "share_rotation". It is empty if a
-    partition of release 1.8 or earlier starts the child after an upgrade of the installed code.
-    """
+    """What the officers sign: "recovery", "disk_recovery", "verification" or "share_rotation"."""
     @_builtins.property
     def new_officer_certificates_der(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """For a share rotation: the new officers' certificates, DER."""
@@ -170,19 +162,17 @@ class OpenCommand(_message.Message):
         azure_security_domain_file: _builtins.bytes = ...,
         sealed_pool_keys: _builtins.bytes = ...,
         epoch: _builtins.int = ...,
-        give_keys: _builtins.bool = ...,
         new_officer_certificates_der: _abc.Iterable[_builtins.bytes] | None = ...,
         new_required: _builtins.int = ...,
         transfer_key_name: _builtins.str = ...,
         all_new_officers: _builtins.bool = ...,
         lifetime_seconds: _builtins.int = ...,
         disk_digest: _builtins.bytes = ...,
-        earlier_disk_digest: _builtins.bytes = ...,
         purpose: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["all_new_officers", b"all_new_officers", "attempt_id", b"attempt_id", "azure_security_domain_file", b"azure_security_domain_file", "disk_digest", b"disk_digest", "earlier_disk_digest", b"earlier_disk_digest", "epoch", b"epoch", "give_keys", b"give_keys", "lifetime_seconds", b"lifetime_seconds", "new_officer_certificates_der", b"new_officer_certificates_der", "new_required", b"new_required", "purpose", b"purpose", "sealed_pool_keys", b"sealed_pool_keys", "security_domain_file", b"security_domain_file", "transfer_key_name", b"transfer_key_name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["all_new_officers", b"all_new_officers", "attempt_id", b"attempt_id", "azure_security_domain_file", b"azure_security_domain_file", "disk_digest", b"disk_digest", "epoch", b"epoch", "lifetime_seconds", b"lifetime_seconds", "new_officer_certificates_der", b"new_officer_certificates_der", "new_required", b"new_required", "purpose", b"purpose", "sealed_pool_keys", b"sealed_pool_keys", "security_domain_file", b"security_domain_file", "transfer_key_name", b"transfer_key_name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -349,9 +339,9 @@ class SubmitResult(_message.Message):
     complete: _builtins.bool
     """Whether the ceremony is done; the child exits."""
     pool_keys_secret: _builtins.bytes
-    """mhsm.record.v1.PoolKeysSecret, if give_keys was set."""
+    """mhsm.record.v1.PoolKeysSecret, in a recovery."""
     backup_private_key: _builtins.bytes
-    """X25519, 32 bytes, if give_keys was set and the pool has no keys yet."""
+    """X25519, 32 bytes, in a recovery if the pool has no keys yet."""
     next_azure_security_domain_file: _builtins.bytes
     """The new file in Azure's format, when the next phase has just begun."""
     uploaded_security_domain_file: _builtins.bytes
