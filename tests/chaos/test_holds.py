@@ -9,7 +9,6 @@ import socket
 import subprocess
 import sys
 from contextlib import ExitStack
-from dataclasses import replace
 from urllib.parse import urlsplit
 
 import grpc
@@ -152,13 +151,6 @@ def test_a_failed_block_leaves_no_fault(testing_pool, chaos):
         pass
     assert state_of(testing_pool.process_id(0, "node_agent")) != "T"
     assert not (testing_pool.directory / held_faults.FILE).exists()
-
-
-def test_a_pool_that_an_older_release_started_is_rejected(testing_pool, chaos, monkeypatch):
-    older = replace(testing_pool.connection, can_hold_faults=False)
-    monkeypatch.setattr(holds, "load_running", lambda _: older)
-    with pytest.raises(holds.HoldFailed, match="older release"), chaos.hold("kill-partition"):
-        pass
 
 
 def hold_and_release(pool, name):

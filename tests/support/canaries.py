@@ -52,15 +52,15 @@ def import_and_use(pool: RunningPool) -> dict[str, bytes]:
     ec_key = ec.generate_private_key(ec.SECP256R1())
     refused: list[Callable[[], object]] = []
     with pool.client() as client:
-        client.import_key("known-oct", octets=data)
+        client.import_key("known-oct", key_bytes=data)
         client.import_key("known-rsa", pkcs8_der=pkcs8(rsa_key))
         client.import_key("known-ec", pkcs8_der=pkcs8(ec_key))
         # Parsers often quote invalid input in their error messages.
         for der in (pkcs8(rsa_key), pkcs8(ec_key)):
             refused.append(partial(client.import_key, "cut", pkcs8_der=der[:-1]))
-            refused.append(partial(client.import_key, "cut", octets=der))
-        refused.append(partial(client.import_key, "cut", octets=data + b"x"))
-        refused.append(partial(client.import_key, "not/a/name", octets=data))
+            refused.append(partial(client.import_key, "cut", key_bytes=der))
+        refused.append(partial(client.import_key, "cut", key_bytes=data + b"x"))
+        refused.append(partial(client.import_key, "not/a/name", key_bytes=data))
         refused.append(partial(client.import_key, "cut", pkcs8_der=data))
         for call in refused:
             try:

@@ -23,7 +23,7 @@ ALL = (0, 1, 2)
 
 def creation_commands(addresses, *options):
     words = [*(f"--address {address}" for address in addresses), "--output-dir hsm", *options]
-    return f"mhsm machines create {' '.join(words)}", "mhsm officers make --output-dir officers"
+    return f"mhsm machines create {' '.join(words)}", "mhsm officers create --output-dir officers"
 
 
 @contextmanager

@@ -83,7 +83,7 @@ def imported(client: Pool) -> Callable[[KeyType, Key], str]:
         key_id = f"{key_type.name}-{counts[key_type] // VERSIONS_PER_KEY_MAX}"
         counts[key_type] += 1
         if key_type is KeyType.OCT:
-            return client.import_key(key_id, octets=key.material, key_operations=OCT_OPERATIONS).name
+            return client.import_key(key_id, key_bytes=key.material, key_operations=OCT_OPERATIONS).name
         version = client.import_key(key_id, pkcs8_der=key.material)
         assert version.public_key_der.endswith(key.raw_public_key)
         return version.name
@@ -120,4 +120,4 @@ def test_unsupported_keys_are_rejected(client: Pool) -> None:
             client.import_key("unsupported", pkcs8_der=key.material)
     for length in (15, 20, 64):
         with pytest.raises(InvalidField):
-            client.import_key("unsupported", octets=bytes(length))
+            client.import_key("unsupported", key_bytes=bytes(length))

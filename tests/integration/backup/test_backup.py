@@ -323,7 +323,7 @@ def test_a_backup_holds_no_plaintext(filled: RunningPool, tmp_path: Path) -> Non
     """G3: the administrator's backup contains neither key material nor key names."""
     known = os.urandom(32)
     with filled.client() as user:
-        user.import_key("known-by-name", octets=known)
+        user.import_key("known-by-name", key_bytes=known)
     take(filled, tmp_path / "backup")
     taken = b"".join(path.read_bytes() for path in sorted((tmp_path / "backup").iterdir()))
     for needle in (known, known.hex().encode(), b"known-by-name", b"ec-0"):

@@ -102,7 +102,6 @@ def test_each_setting_follows_its_rule(lose, recover, disk, tmp_path):
         "purge_protection": True,
         "strict": True,
         "strict_except": ("required-fields",),
-        "rest_formats": "1.1",
         "testing": True,
         "auto_heal": True,
         "first_user_id": limits.FIRST_USER_ID + 100,
@@ -132,7 +131,7 @@ def test_each_setting_follows_its_rule(lose, recover, disk, tmp_path):
     assert auto_heal.is_enabled(tmp_path / "new")
 
     # The store keeps the protection of deleted keys, and the other options do not affect access.
-    without_warning = {"purge_protection", "etcd_binary", "testing", "rest_formats", "auto_heal", "traces"}
+    without_warning = {"purge_protection", "etcd_binary", "testing", "auto_heal", "traces"}
     without_warning |= {"first_user_id", "quota_bytes", "audit_retention_mebibytes"}
     for name in chosen.keys() - {"admission_policy"}:
         new, review = recover(lost, **{name: getattr(DEFAULT, name)})
@@ -274,7 +273,7 @@ def test_the_cloud_is_kept_without_its_signing_keys_and_test_controls(lost_cloud
         if (old := lost_cloud / path.relative_to(new)).is_file() and old.read_bytes() == path.read_bytes()
     }
     kept = {table.DOCUMENTS_KEY, table.CLIENT_SECRET, "token-issuer/blobs/account/content"}
-    assert {name for name in same if not name.endswith("rest-formats")} == kept
+    assert same == kept
 
 
 @pytest.mark.parametrize("name", [table.RESOURCES, table.DOCUMENTS, table.DOCUMENTS_KEY, table.CLIENT_SECRET])

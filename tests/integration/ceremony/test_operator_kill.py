@@ -288,10 +288,10 @@ def test_killed_backup_commands_can_be_retried(workspace: Workspace) -> None:
 
 
 def test_a_killed_officers_make_leaves_no_partial_file(tmp_path: Path) -> None:
-    """Each file of ``officers make`` is complete; the next run names what a killed run left behind."""
+    """Each file of ``officers create`` is complete; the next run names what a killed run left behind."""
     for step in range(1, STEPS_MAX):
         directory = tmp_path / f"officers-{step}"
-        argv = [sys.executable, "-m", "tests.support.killed_command", str(step), "officers", "make"]
+        argv = [sys.executable, "-m", "tests.support.killed_command", str(step), "officers", "create"]
         argv += ["--output-dir", str(directory)]
         ended = subprocess.run(argv, capture_output=True, text=True, timeout=150, check=False)
         for path in directory.glob("officer-*") if directory.exists() else ():

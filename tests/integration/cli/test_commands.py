@@ -30,7 +30,7 @@ def test_officers_can_prove_their_shares_offline(
     """G4: they need only the pool's two roots. Retrying a download returns the same file."""
     pool = make_pool(attended=True)
     at = ("--data-dir", str(pool.directory))
-    created = json.loads(mhsm("officers", "make", "--output-dir", str(tmp_path / "o"), "--json").stdout)
+    created = json.loads(mhsm("officers", "create", "--output-dir", str(tmp_path / "o"), "--json").stdout)
     certificates = [part for o in created["officers"] for part in ("--officer", o["certificate_file"])]
     for officer in created["officers"]:
         assert stat.S_IMODE(Path(officer["key_file"]).stat().st_mode) == 0o600

@@ -42,7 +42,7 @@ _NEED_LINUX = [
 def test_commands(system: str, tmp_path: Path) -> None:
     helps = ["mhsm --help", "mhsm-fabric --help", "mhsm-fabric status --help", "mhsm key create --help"]
     helps += [f"mhsm {name} --help" for name in mhsm.deferred]
-    officers = f"mhsm officers make --count 1 --output-dir {tmp_path}/officers"
+    officers = f"mhsm officers create --count 1 --output-dir {tmp_path}/officers"
     no_pool = [f"mhsm {name} --data-dir {tmp_path}" for name in ("key list", "status")]
     lines = [*_NEED_LINUX, *helps, officers, *no_pool]
     ended = subprocess.run(

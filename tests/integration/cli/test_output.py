@@ -83,7 +83,7 @@ def test_two_outputs_cannot_share_standard_output(arguments: tuple[str, ...]) ->
         ["audit", "export", "--output", "-"],
         ["backup", "create", "--output", "-"],
         ["firmware", "new-repository", "--output", "-", "--keys-output", "keys"],
-        ["officers", "make", "--output-dir", "-"],
+        ["officers", "create", "--output-dir", "-"],
         ["ceremony", "run", "unlock", "--output", "-"],
     ],
     ids=lambda command: " ".join(command[:2]),
@@ -125,7 +125,7 @@ def test_audit_output_shows_certificate_and_token_callers(
 
 def test_git_ignores_the_keys_of_rehearsal_officers(tmp_path: Path) -> None:
     result = CliRunner().invoke(
-        mhsm, ["officers", "make", "--count", "1", "--output-dir", str(tmp_path / "o")]
+        mhsm, ["officers", "create", "--count", "1", "--output-dir", str(tmp_path / "o")]
     )
     assert result.exit_code == 0, result.stderr
     assert "*" in (tmp_path / "o" / ".gitignore").read_text().splitlines()

@@ -95,7 +95,7 @@ def test_with_json_an_error_is_one_object(
 
 def test_an_output_file_does_not_reuse_a_closed_standard_descriptor(tmp_path: Path) -> None:
     """Output for a closed standard output must not end up in a file that the command writes."""
-    result = ended("mhsm officers make --output-dir o --count 1 >&- 2>&-", tmp_path)
+    result = ended("mhsm officers create --output-dir o --count 1 >&- 2>&-", tmp_path)
     assert result.returncode == 0
     for path in (tmp_path / "o").glob("officer-*"):
         assert path.read_bytes().startswith(b"-----BEGIN")
@@ -183,7 +183,7 @@ def test_a_destructive_command_reads_its_confirmation_from_a_pipe(tmp_path: Path
         ("mhsm ceremony run activation --dry-run --answers junk", 2),
         ("mhsm ceremony verify junk", 6),
         ("mhsm crypto decrypt --file junk --output o", 1),
-        ("mhsm officers make --output-dir junk", 1),
+        ("mhsm officers create --output-dir junk", 1),
         ("fabric status --settings junk", 1),
         ("fabric status --settings .", 2),
     ],

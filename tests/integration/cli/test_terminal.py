@@ -103,7 +103,7 @@ def test_errors_that_repeat_input_are_escaped(run: Run) -> None:
 
 def test_a_file_name_cannot_add_a_line_or_a_suggested_command(run: Run, tmp_path: Path) -> None:
     directory = tmp_path / f"{TEXT}\nmhsm down"
-    output = run("officers", "make", "--count", "1", "--output-dir", str(directory))
+    output = run("officers", "create", "--count", "1", "--output-dir", str(directory))
     assert_escaped(output)
     assert "next: mhsm down" not in output
 

@@ -41,7 +41,7 @@ def pool(make_pool):
     """Attended, so that each restarted partition must get the keys from a peer. It stays on version 0."""
     pool = make_pool(options=("--activate",))
     with pool.client() as client:
-        client.import_key("mac", octets=KEY)
+        client.import_key("mac", key_bytes=KEY)
     return pool
 
 

@@ -76,7 +76,7 @@ def test_a_drained_partition_rejects_calls_and_the_pool_keeps_serving(
 
 DATA_PLANE_CALLS: dict[str, Callable[[Pool], object]] = {
     "CreateKey": lambda c: c.create_key("new", key_type=keys_pb2.KEY_TYPE_OCT, size_bits=128),
-    "ImportKey": lambda c: c.import_key("new", octets=bytes(16)),
+    "ImportKey": lambda c: c.import_key("new", key_bytes=bytes(16)),
     "GetKey": lambda c: c.get_key("keys/calls"),
     "ListKeys": lambda c: list(c.list_keys()),
     "ListKeyVersions": lambda c: list(c.list_key_versions("keys/calls")),

@@ -136,7 +136,7 @@ def watched(pool: RunningPool) -> Iterator[Watched]:
         client.create_key("rsa", key_type=keys_pb2.KEY_TYPE_RSA, size_bits=2048)
         client.create_key("oct", **OCT)
         # With 1 random key in 256, arbitrary bytes decrypt to valid padding; not with this key.
-        client.import_key("known", octets=bytes(32))
+        client.import_key("known", key_bytes=bytes(32))
         client.create_key("verifier", **EC, key_operations=[keys_pb2.KEY_OPERATION_VERIFY])
         client.create_key("decrypter", **OCT, key_operations=[keys_pb2.KEY_OPERATION_DECRYPT])
         client.create_key("disabled", **EC, key_attributes=attributes(enabled=False))

@@ -153,19 +153,3 @@ def test_the_published_policy_retries_only_transient_errors(error, attempts):
     with serving(fail_once, Backlog(1, 8), [("grpc.service_config", json.dumps(config))]) as method:
         assert reason(method.future(b"", timeout=SECONDS)) == ("OK" if attempts > 1 else error.reason)
     assert len(seen) == attempts
-
-
-@pytest.mark.parametrize(
-    ("agent", "previous", "pushback"),
-    [
-        ("grpc-java-netty/1.85.1", "3", "1000"),
-        ("grpc-java-netty/1.85.1", "4", "-1"),
-        ("shop/2 grpc-java-okhttp/1.85.1", "19", "-1"),
-        ("grpc-java-netty/1.85.1", "many", "1000"),
-        ("grpc-node-js/1.14.7", "19", "1000"),
-    ],
-)
-def test_an_overloaded_partition_stops_javas_hedging_after_five_attempts(agent, previous, pushback):
-    headers = [("user-agent", agent), ("grpc-previous-rpc-attempts", previous)]
-    status = final_status(Overloaded("busy").retry_after(1), lambda: headers)
-    assert dict(status.trailing_metadata)["grpc-retry-pushback-ms"] == pushback

@@ -101,7 +101,7 @@ def test_every_partition_releases_the_same_key_to_the_attested_environment(pool:
     with pool.client() as client:
         imported = client.import_key(
             "released",
-            octets=SECRET,
+            key_bytes=SECRET,
             key_attributes=EXPORTABLE,
             release_policy=calls.release_policy(policy(pool)),
         )
@@ -165,7 +165,7 @@ def test_a_release_over_rest_is_signed_for_the_host_name(pool: RunningPool) -> N
     """Microsoft's sidecar verifies the signer like a TLS server, and requires an RSA key."""
     with pool.client() as client:
         release_policy = calls.release_policy(policy(pool))
-        client.import_key("rest", octets=SECRET, key_attributes=EXPORTABLE, release_policy=release_policy)
+        client.import_key("rest", key_bytes=SECRET, key_attributes=EXPORTABLE, release_policy=release_policy)
     rest = RestClient(pool, name="development")
     jws = rest.call("POST", "/keys/rest/release", {"target": attestation(pool)}).value["value"]
     header, payload, signature = jws.split(".")
@@ -195,7 +195,9 @@ def test_an_invalid_or_untrusted_attestation_gets_one_uniform_error(pool: Runnin
     """G8: a bad signature and an unknown authority get the same error. Only an unmet claim is named."""
     release_policy = calls.release_policy(policy(pool, "x-ms.svn", 3))
     with pool.client() as client:
-        client.import_key("guarded", octets=SECRET, key_attributes=EXPORTABLE, release_policy=release_policy)
+        client.import_key(
+            "guarded", key_bytes=SECRET, key_attributes=EXPORTABLE, release_policy=release_policy
+        )
         good = attestation(pool)
         header, payload, signature = good.split(".")
         raised = encode(json.dumps({**json.loads(decode(payload)), "x-ms": {"svn": 4}}).encode())
@@ -227,7 +229,7 @@ def test_a_changed_policy_holds_on_every_partition_at_once(pool: RunningPool) ->
     with pool.client() as client:
         client.import_key(
             "strict",
-            octets=SECRET,
+            key_bytes=SECRET,
             key_attributes=EXPORTABLE,
             release_policy=calls.release_policy(policy(pool)),
         )
@@ -250,7 +252,7 @@ def test_the_asyncio_client_releases_a_key_and_the_release_is_audited(pool: Runn
     with pool.client() as client:
         created = client.import_key(
             "logged",
-            octets=SECRET,
+            key_bytes=SECRET,
             key_attributes=EXPORTABLE,
             release_policy=calls.release_policy(policy(pool)),
         )

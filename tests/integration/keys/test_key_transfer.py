@@ -71,7 +71,7 @@ def test_every_partition_imports_a_key_transfer_blob(pool: RunningPool, client: 
         serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
     )
     assert imported.public_key_der == spki
-    known = client.import_key("known", octets=SECRET)
+    known = client.import_key("known", key_bytes=SECRET)
     wrapped = client.wrap_key(known.name, "A256KW", b"k" * 16)
     assert client.unwrap_key("keys/oct-2", "A256KW", wrapped) == b"k" * 16
 

@@ -208,7 +208,7 @@ def test_every_algorithm_has_a_round_trip_test() -> None:
 @pytest.mark.parametrize("size_bits", [128, 192, 256])
 def test_an_imported_oct_key_does_what_the_same_key_does_outside(client: Pool, size_bits: int) -> None:
     data = AES_KEYS[size_bits]
-    key = client.import_key(f"known-{size_bits}", octets=data)
+    key = client.import_key(f"known-{size_bits}", key_bytes=data)
     assert (key.size_bits, key.public_key_der) == (size_bits, b"")
     sealed = client.encrypt(f"keys/known-{size_bits}", f"A{size_bits}GCM", b"plaintext", b"data")
     whole = sealed.ciphertext + sealed.authentication_tag
@@ -522,7 +522,7 @@ def mutations(key_id: str) -> list[tuple[str, Callable[[Pool, str], Any]]]:
     sign_only = [keys_pb2.KEY_OPERATION_SIGN]
     return [
         ("create", lambda c, i: c.create_key(key_id, **EC, must_not_exist=True, request_id=i)),
-        ("import", lambda c, i: c.import_key(f"{key_id}-imported", octets=bytes(16), request_id=i)),
+        ("import", lambda c, i: c.import_key(f"{key_id}-imported", key_bytes=bytes(16), request_id=i)),
         ("update", lambda c, i: c.update_key(name, tags={"a": "1"}, request_id=i)),
         ("operations", lambda c, i: c.update_key(name, key_operations=sign_only, request_id=i)),
         ("policy", lambda c, i: c.update_key_rotation_policy(name, expiry_time="P90D", request_id=i)),
@@ -613,7 +613,7 @@ def test_the_sync_and_asyncio_clients_behave_the_same(pool: RunningPool, client:
         lambda c: c.random_bytes(0),
         lambda c: c.get_deleted_key("keys/shared"),
         lambda c: c.purge_deleted_key("keys/shared"),
-        lambda c: c.import_key("shared", octets=b"short"),
+        lambda c: c.import_key("shared", key_bytes=b"short"),
         lambda c: c.init_recovery(),
     ]
 

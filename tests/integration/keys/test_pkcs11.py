@@ -150,7 +150,7 @@ def test_a_gcm_iv_needs_the_encrypt_permission_and_is_audited(served: Served) ->
     mhsm("client", "create", "encrypter", "--data-dir", str(served.pool.directory))
     gcm = RequestedMechanism(Mechanism.AES_GCM, (96, 128), (bytes(12), b""))
     with served.pool.client("administrator") as administrator, served.pool.client() as owner:
-        owner.import_key("gcm", octets=bytes(32))
+        owner.import_key("gcm", key_bytes=bytes(32))
         call, session = served.program("encrypter")
         results = []
         for action in ("read", "encrypt"):

@@ -27,7 +27,7 @@ from hsm_pool.node.etcd.store_disk import StoreDisk
 from hsm_pool.node.files import table
 from hsm_pool.node.files.table import Recovery
 from hsm_pool.node.node_agent import exit_notice, partition_admission
-from hsm_pool.node.provisioning import ports, stored_rest_formats
+from hsm_pool.node.provisioning import ports
 from hsm_pool.partition.audit.history import CheckpointHistory
 from hsm_pool.partition.audit.log import AuditLog
 from hsm_pool.partition.audit.witness import Witness
@@ -296,7 +296,7 @@ def read_everything(directory):
     )
     return {
         "settings": (node, partition, issuer, cloud_settings.load(directory)),
-        "options": (ports.rest_port(directory), stored_rest_formats.load(directory)),
+        "port": ports.rest_port(directory),
         "resources": state.read(directory / table.RESOURCES),
         "documents": documents,
         "admission": admission,

@@ -121,7 +121,7 @@ def test_an_unlock_at_a_lost_disk_fails_and_names_another_partition(
     pool = make_pool(attended=True)
     of_pool, domain, attempt = ("--data-dir", str(pool.directory)), tmp_path / "domain", tmp_path / "attempt"
     try:
-        mhsm("officers", "make", "--output-dir", str(tmp_path / "officers"))
+        mhsm("officers", "create", "--output-dir", str(tmp_path / "officers"))
         certificates = [tmp_path / "officers" / f"officer-{number}.crt" for number in (1, 2, 3)]
 
         def submit(certificate: Path, *, check: bool = True) -> subprocess.CompletedProcess[str]:

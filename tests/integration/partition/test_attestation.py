@@ -142,7 +142,7 @@ def test_key_attestation_verifies_offline(pool: RunningPool, tmp_path: Path) -> 
     data_dir = ("--data-dir", str(pool.directory))
     with pool.client("application") as client:
         created = client.create_key("attested", key_type=keys_pb2.KEY_TYPE_EC, curve=keys_pb2.CURVE_P384)
-        client.import_key("attested-oct", octets=SECRET)
+        client.import_key("attested-oct", key_bytes=SECRET)
         client.create_key("other", key_type=keys_pb2.KEY_TYPE_EC, curve=keys_pb2.CURVE_P384)
     saved, oct_saved = tmp_path / "attested.json", tmp_path / "oct.json"
     written = json.loads(

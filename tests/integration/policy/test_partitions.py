@@ -159,7 +159,7 @@ def test_every_api_is_checked_and_existing_objects_stay_usable(assign, owner, us
     assign(deny(CONTENT_TYPE, KEY_EXPIRY, HSM_KEY_EXPIRY))
     for write in (
         lambda: user.create_key("new", **EC),
-        lambda: user.import_key("new", octets=bytes(32)),
+        lambda: user.import_key("new", key_bytes=bytes(32)),
         lambda: user.update_key("keys/old", tags={"a": "b"}),
         lambda: user.rotate_key("keys/old"),
         lambda: user.set_secret(SECRET, "v"),

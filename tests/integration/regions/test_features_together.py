@@ -55,10 +55,10 @@ def test_keys_and_roles_survive_each_operation(make_pool, tmp_path):
     run("region add uksouth")
     for region, name in ((primary, "from-primary"), (extension, "from-extension")):
         with region.client() as client, region.client("administrator") as administrator:
-            client.import_key(name, octets=KEY)
+            client.import_key(name, key_bytes=KEY)
             administrator.create_role_assignment(f"client/{name}", CRYPTO_USER.role_definition_id)
     with extension.client() as client:
-        client.import_key("revoked", octets=KEY)
+        client.import_key("revoked", key_bytes=KEY)
         client.update_key("keys/revoked", key_attributes=keys_pb2.KeyAttributes(enabled=False))
     run("region wait")
     expected = contents(primary)

@@ -7,7 +7,6 @@ import uuid
 from contextlib import closing
 from typing import Any
 
-import pytest
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import padding
 
@@ -67,15 +66,6 @@ def test_secure_unwrap_returns_one_rsa_block_and_the_jws(api_pool) -> None:
     assert key_in(part(response["jws"], 1)["response"]["key_hsm"]) == SECRET
     plain = {"alg": request["alg"], "value": request["value"]}
     assert "does not permit" in call("POST", "/keys/wrapping/unwrapkey", plain).value["error"]["message"]
-
-
-@pytest.mark.slow
-def test_the_formats_of_1_1_keep_the_jws_in_the_value(make_api_pool, officers) -> None:
-    pool = make_api_pool(rest_formats="1.1")
-    pool.activate(officers, 2)
-    call = RestClient(pool, name="development").call
-    response = call("POST", "/keys/wrapping/secureunwrapkey", unwrap_request(pool, call)).value
-    assert key_in(part(response["value"], 1)["response"]["key_hsm"]) == SECRET
 
 
 def test_a_declared_size_must_be_that_of_the_imported_key(api_pool) -> None:

@@ -19,7 +19,6 @@ from hsm_pool.tools.reuse.slots import Slot
 from tests.support.light_plugin import build_wheel
 from tests.support.running_pool import until
 from tests.support.unprivileged_machine import Machine, unprivileged_machine
-from tests.upgrade import released
 
 pytestmark = pytest.mark.slow
 
@@ -53,7 +52,6 @@ def test(pytestconfig):
     assert pytestconfig.getoption("mhsm_strict") is False
     assert ("pytest_mhsm.hooks" in sys.modules) is {is_light}
     assert ("hsm_pool.testing" in sys.modules) is not {is_light}
-    assert ("hsm_pool.testing.plugin" in sys.modules) is {is_current}
     assert not {{"pytest_mhsm.remote", "azure", "grpc"}} & set(sys.modules)
 """
 ENDLESS_TEST = """
@@ -116,18 +114,12 @@ def test_the_fixtures_work_without_importing_the_simulator(machine, tmp_path):
     assert processes(machine) == []
 
 
-@pytest.mark.parametrize(
-    "installation", ["light", "both", pytest.param("both, with 1.1", marks=pytest.mark.full)]
-)
+@pytest.mark.parametrize("installation", ["light", "both"])
 def test_a_suite_without_fixtures_is_unaffected_and_the_full_plugin_wins(machine, tmp_path, installation):
     is_light = installation == "light"
-    test = WHICH_PLUGIN.format(is_light=is_light, is_current=installation == "both")
+    test = WHICH_PLUGIN.format(is_light=is_light)
     (tmp_path / "test_app.py").write_text(test)
     (tmp_path / "pytest.ini").write_text("[pytest]\nfilterwarnings = error\nmhsm_executable = absent")
-    if "1.1" in installation:
-        release = released.unpack(released.VERSION_1_1, tmp_path / "release", compiled=False)
-        machine.variables["PYTHONPATH"] += f":{release.environment['PYTHONPATH']}"
-        assert "lacks mhsm_image" in machine.run(*PYTEST, "-omhsm_image=any", code=4).stderr
     command = LIGHT if is_light else PYTEST
     assert machine.run(*command, "--strict-config", "test_app.py").stdout.count("\n") == 2
 
@@ -138,7 +130,7 @@ def test_a_suite_without_fixtures_is_unaffected_and_the_full_plugin_wins(machine
         pytest.param(None, "bin/mhsm was not found", marks=pytest.mark.full),
         pytest.param("echo No such command >&2; exit 2", "older than this plugin", marks=pytest.mark.full),
         pytest.param("echo hello; exec cat", "did not start", marks=pytest.mark.full),
-        ("""echo '{"protocol": 99, "version": "9.0"}'; exec cat""", "(version 9.0) has protocol 99"),
+        ("""echo '{"protocol": 1, "version": "9.0"}'; exec cat""", "has version 9.0, but this plugin needs"),
     ],
     ids=["missing", "old", "other program", "newer"],
 )

@@ -82,7 +82,7 @@ def test_a_run_without_the_fixtures_imports_no_client(tmp_path: Path) -> None:
         "    packages = ('hsm_pool', 'mhsm', 'grpc', 'azure', 'cryptography')\n"
         "    loaded = {name for name in sys.modules if name.partition('.')[0] in packages}\n"
         "    assert {name for name in loaded if '.testing.plugin' not in name} == {\n"
-        "        'hsm_pool', 'hsm_pool.common', 'hsm_pool.common.former_names', 'hsm_pool.testing'\n"
+        "        'hsm_pool', 'hsm_pool.testing'\n"
         "    }\n"
     )
     assert "Azure" not in run_pytest(sys.executable, tmp_path, dict(os.environ), "--basetemp=t")

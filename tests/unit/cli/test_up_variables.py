@@ -38,9 +38,8 @@ def test_variables_set_options(
     assert given(monkeypatch, **variables) == expected
 
 
-@pytest.mark.parametrize("flag", ["--port", "--rest-port"])
-def test_the_command_line_takes_precedence(monkeypatch: pytest.MonkeyPatch, flag: str) -> None:
-    assert given(monkeypatch, flag, "9000", MHSM_PORT="8443") == {"rest_port": 9000}
+def test_the_command_line_takes_precedence(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert given(monkeypatch, "--port", "9000", MHSM_PORT="8443") == {"rest_port": 9000}
 
 
 def test_the_start_timeout_also_applies_to_temporary_pools(monkeypatch: pytest.MonkeyPatch) -> None:

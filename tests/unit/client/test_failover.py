@@ -315,6 +315,6 @@ def test_closing_a_stream_early_ends_it_at_the_server(servers: Servers) -> None:
 
 def test_a_call_does_not_show_the_key_material_it_carries() -> None:
     """G3: logging a call, or a traceback with its locals, must not log a key."""
-    shown = repr(calls.import_key("k", octets=b"sixteen-secret-b"))
+    shown = repr(calls.import_key("k", key_bytes=b"sixteen-secret-b"))
     assert "sixteen-secret" not in shown
     assert "ImportKey" in shown

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from hsm_pool.client import calls, key_names
+from hsm_pool.client import calls, jwk, key_names
 from hsm_pool.client.aio import AsyncPool
 from hsm_pool.client.builders import backup_calls, role_calls
 from hsm_pool.client.errors import CallIndefinite, PoolClosed
@@ -54,7 +54,7 @@ def test_operations_accept_azure_names_or_enum_values() -> None:
     wanted = [keys_pb2.KEY_OPERATION_WRAP_KEY, keys_pb2.KEY_OPERATION_SIGN]
     for given in (["wrapKey", "sign"], wanted, ["wrapKey", keys_pb2.KEY_OPERATION_SIGN]):
         assert calls.create_key("k", **AES, key_operations=given).request.key_operations == wanted
-        assert calls.import_key("k", octets=b"x", key_operations=given).request.key_operations == wanted
+        assert calls.import_key("k", key_bytes=b"x", key_operations=given).request.key_operations == wanted
         assert calls.update_key("keys/k", key_operations=given).request.key_operations == wanted
 
 
@@ -88,7 +88,7 @@ WRONG: dict[str, tuple[str, Callable[[Any], Any]]] = {
     "unknown keyword of a policy": ("days", lambda p: p.update_key_rotation_policy("keys/k", days=90)),
     "unknown keyword of a role": ("actions", lambda p: p.create_role_definition("r", [], actions=[])),
     "unknown keyword of an assignment": ("role", lambda p: p.create_role_assignment("c", "r", role="x")),
-    "material is text": ("octets", lambda p: p.import_key("k", octets="0123456789abcdef")),
+    "material is text": ("octets", lambda p: p.import_key("k", key_bytes="0123456789abcdef")),
     "PEM is text": ("pkcs8_der", lambda p: p.import_key("k", pkcs8_der="-----BEGIN")),
     "name is None": ("name", lambda p: p.get_key(5)),
     "digest is text": ("digests", lambda p: p.sign("keys/k", "ES256", "text")),
@@ -134,7 +134,7 @@ def test_validation_errors_do_not_contain_the_value() -> None:
     """G3: what was meant for another field may be a secret."""
     secret = "0123456789abcdef"
     for build in (
-        lambda: calls.import_key("k", octets=secret),  # type: ignore[arg-type]
+        lambda: calls.import_key("k", key_bytes=secret),  # type: ignore[arg-type]
         lambda: calls.wrap_key_batch("keys/k", "A256KW", [secret]),  # type: ignore[list-item]
         lambda: backup_calls.restore_key(secret),  # type: ignore[arg-type]
     ):
@@ -145,24 +145,9 @@ def test_validation_errors_do_not_contain_the_value() -> None:
         assert refused.value.__suppress_context__
 
 
-@pytest.mark.parametrize("keyword", ["key_bytes", "octets"])
-def test_import_key_accepts_a_symmetric_key_under_either_keyword(keyword: str) -> None:
-    key = bytes(range(32))
-    fields: dict[str, Any] = {keyword: key}
-    assert calls.import_key("k", **fields).request.material == keys_pb2.KeyMaterialSecret(octets=key)
-
-
-@pytest.mark.parametrize("key", [bytes(32), b""], ids=["key", "empty"])
-def test_import_key_rejects_both_keywords_before_sending(servers: Servers, key: bytes) -> None:
-    async def with_asyncio() -> None:
-        async with AsyncPool(servers.connection) as pool:
-            await pool.import_key("k", key_bytes=key, octets=key)
-
-    with Pool(servers.connection) as pool, pytest.raises(TypeError, match="both key_bytes and its alias"):
-        pool.import_key("k", key_bytes=key, octets=key)
-    with pytest.raises(TypeError, match="both key_bytes and its alias"):
-        asyncio.run(with_asyncio())
-    assert [partition.calls for partition in servers.partitions] == [[], [], []]
+def test_import_key_accepts_the_material_of_a_symmetric_jwk() -> None:
+    call = calls.import_key("k", **jwk.material({"kty": "oct", "k": "A" * 43}))  # type: ignore[arg-type]
+    assert call.request.material == keys_pb2.KeyMaterialSecret(octets=bytes(32))
 
 
 def test_an_unknown_keyword_error_lists_the_valid_keywords() -> None:

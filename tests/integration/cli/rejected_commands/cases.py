@@ -51,7 +51,7 @@ def _lifecycle(kind, create, where):
 
 
 UP = (
-    "mhsm up --data-dir pool --listen 127.0.0.2 --audit-failure continue --rest-formats 1.1 --name renamed "
+    "mhsm up --data-dir pool --listen 127.0.0.2 --audit-failure continue --name renamed "
     "--port {ports[0]} --proxy-port {ports[1]} --metrics-address 127.0.0.2 --client-id {guid} --export-ca ca"
 )
 NEW_POOL = [
@@ -222,6 +222,6 @@ WITHOUT_CASE = {
     ),
     "has no --json": "mhsm help",
     "changes nothing, and does not use ``effects``": "mhsm-fabric history, mhsm-fabric status",
-    "is an alias": ("mhsm fabric, mhsm officers make"),
+    "is an alias": "mhsm fabric",
 }
 """The full name of each other command, by reason."""

@@ -16,13 +16,13 @@ from hsm_pool.client.region_files import LinkReport, Observation, RegionFiles
 from hsm_pool.cloud.resource_manager import state
 from hsm_pool.cloud.routing import routes
 from hsm_pool.common import settings
-from hsm_pool.common.azure import region, rest_formats
+from hsm_pool.common.azure import region
 from hsm_pool.common.azure.cloud_identity import PURGE_PROTECTION_FILE
 from hsm_pool.common.files import spare_files
 from hsm_pool.data_directory import auto_heal, node_settings
 from hsm_pool.data_directory.pool_files import ADMISSION_POLICY, PLATFORM_ROOT, DirectoryRefused
 from hsm_pool.node.cloud import extension, extension_pool, local_cloud, losses
-from hsm_pool.node.provisioning import ports, region_state, stored_options, stored_rest_formats
+from hsm_pool.node.provisioning import ports, region_state, stored_options
 from hsm_pool.node.provisioning.layout import ExternalStore, NewPool, provision
 from hsm_pool.node.supervisor.admission_policy_spare import AdmissionPolicySpare
 from hsm_pool.partition.attestation import admission_policy
@@ -163,13 +163,11 @@ def test_changed_options_and_a_moved_directory_reach_the_extension(site: Site, t
     site.add()
     wanted = replace(PLAIN, strict=True, etcd_binary="/newer-etcd")
     node_settings.write(stored_options.changed_files(site.files.primary, wanted, ["strict", "etcd_binary"]))
-    stored_rest_formats.store(site.files.primary, rest_formats.LEGACY)
     site.files = RegionFiles(site.files.first_pool.rename(tmp_path / "moved"), "mhsm")
     site.prepare()
     node = site.files.extension / "nodes/2"
     assert partition(site.files.extension, 2).strict
     assert "/newer-etcd" in (node / "node.json").read_text()
-    assert stored_rest_formats.load(site.files.extension) == rest_formats.LEGACY
     assert f"{tmp_path}/pool" not in (node / "partition.json").read_text() + (node / "node.json").read_text()
     assert (site.files.extension / "clients/application.key").is_file()
 

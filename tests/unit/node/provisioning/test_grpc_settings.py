@@ -12,9 +12,6 @@ from hsm_pool.common import settings
 from hsm_pool.node.provisioning.grpc_settings import grpc_settings, single_port_settings
 from hsm_pool.node.provisioning.layout import NewPool, provision
 from hsm_pool.node.provisioning.machines import Machines
-from mhsm.crypto.v1 import crypto_pb2
-from mhsm.keys.v1 import keys_pb2
-from mhsm.secrets.v1 import secrets_pb2
 
 ADDRESSES = ("192.0.2.1", "192.0.2.2", "192.0.2.3")
 HOSTS = ("a.example", "b.example", "192.0.2.3")
@@ -59,25 +56,6 @@ def test_a_local_pool_without_tokens_has_no_token_target_and_uses_no_proxy():
     assert published["channel_options"]["grpc.enable_http_proxy"] == 0
 
 
-def test_only_unary_calls_that_change_nothing_are_hedged():
-    published = grpc_settings([{"endpoint": "127.0.0.1:1"}])
-    modules = (crypto_pb2, keys_pb2, secrets_pb2)
-    services = {
-        each.full_name: each for module in modules for each in module.DESCRIPTOR.services_by_name.values()
-    }
-    node = json.loads(published["grpc_js_hedging_options"]["grpc.service_config"])
-    for config in (published["grpc_java_service_config"], node):
-        hedged, others = config["methodConfig"]
-        assert others["name"] == [{}]
-        assert "retryPolicy" in others
-        methods = {services[name["service"]].methods_by_name[name["method"]] for name in hedged["name"]}
-        assert not any(
-            each.client_streaming or "request_id" in each.input_type.fields_by_name for each in methods
-        )
-        cryptography = services["mhsm.crypto.v1.CryptoService"].methods
-        assert methods >= {each for each in cryptography if not each.client_streaming}
-
-
 @pytest.mark.parametrize(
     "field",
     [
@@ -104,8 +82,6 @@ def test_the_single_port_only_retries():
     assert json.loads(grpcio["grpc.service_config"]) == published["service_config"]
     assert published["service_config"].keys() == {"methodConfig"}
     assert published["grpc_go_service_config"] == published["service_config"]
-    assert published["grpc_java_service_config"] == published["service_config"]
-    assert published["grpc_js_hedging_options"] == published["grpc_js_options"]
 
 
 def test_grpc_js_gets_enough_attempts_to_do_without_health_checks():

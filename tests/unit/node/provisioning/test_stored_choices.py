@@ -170,13 +170,12 @@ def test_no_option_is_forgotten(originals: dict[str, Path]) -> None:
         "versions_per_key_max": 7,
     }
     # test_shared_port.py covers rest_port, and test_stored_mode.py strict_except.
-    # tests/upgrade/test_rest_formats.py covers rest_formats. key_users and primary are not options.
+    # key_users and primary are not options.
     # test_disk_choice.py covers disk_copy, and test_inherited_settings.py what only a recovery sets.
     # plan_auto_heal stores auto_heal.
     assert set(other) | {
         "rest_port",
         "strict_except",
-        "rest_formats",
         "key_users",
         "primary",
         "auto_heal",

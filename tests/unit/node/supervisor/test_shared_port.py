@@ -54,10 +54,10 @@ def test_up_fails_on_a_taken_port_and_its_remedy_works(directory: Path, reuse_po
         failed = up(directory)
         assert failed.exit_code == UNREACHABLE
         assert f"REST port 127.0.0.1:{port} is taken by process" in failed.stderr
-        assert "--rest-port PORT" in failed.stderr
+        assert "--port PORT" in failed.stderr
         assert ports.rest_port(directory) == port
         (other,) = ports.free_ports(1, ports.own_ports(directory))
-        assert up(directory, "--rest-port", other).exit_code == 0
+        assert up(directory, "--port", other).exit_code == 0
         assert ports.rest_port(directory) == other
 
 
@@ -73,9 +73,9 @@ def test_a_supervisor_started_by_a_service_manager_fails_too(directory: Path) ->
 
 def test_an_unusable_port_is_not_stored(directory: Path) -> None:
     before = ports.rest_port(directory)
-    assert "already uses port" in up(directory, "--rest-port", min(ports.own_ports(directory))).stderr
+    assert "already uses port" in up(directory, "--port", min(ports.own_ports(directory))).stderr
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        assert "is taken" in up(directory, "--rest-port", listener.getsockname()[1]).stderr
+        assert "is taken" in up(directory, "--port", listener.getsockname()[1]).stderr
     assert ports.rest_port(directory) == before
 
 
@@ -85,7 +85,7 @@ def test_a_damaged_port_file_is_reported_and_can_be_replaced(directory: Path, co
     port = ports.rest_port(directory)
     (directory / "rest-port").write_text(content)
     assert "rest-port must contain a port number" in up(directory).stderr
-    assert up(directory, "--rest-port", port).exit_code == 0
+    assert up(directory, "--port", port).exit_code == 0
     assert ports.rest_port(directory) == port
 
 
@@ -96,4 +96,4 @@ def test_a_new_pool_takes_the_chosen_port(tmp_path: Path) -> None:
 
 def test_a_pool_without_rest_rejects_the_option(tmp_path: Path) -> None:
     provision(tmp_path / "pool", NewPool(attended=False, recoverable_days=7, etcd_binary="", tokens=None))
-    assert "has a token issuer" in up(tmp_path / "pool", "--rest-port", 8443).stderr
+    assert "has a token issuer" in up(tmp_path / "pool", "--port", 8443).stderr

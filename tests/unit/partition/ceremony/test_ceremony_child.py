@@ -31,20 +31,19 @@ def create_domain(officers: list[TestOfficer], pool_id: str = POOL) -> domain.Ne
 
 
 def opened(
-    officers: list[TestOfficer], new: domain.NewDomain, keys: PoolKeys, *, give_keys: bool
+    officers: list[TestOfficer], new: domain.NewDomain, keys: PoolKeys, *, purpose: str
 ) -> ceremony_pb2.SubmitResult:
     """Have a quorum of officers unseal the given stored keys."""
     sealed = epochs.sealed(container.parse(new.file), keys, 1)
     command = ceremony_pb2.OpenCommand(
         security_domain_file=new.file,
         attempt_id=ATTEMPT,
-        give_keys=give_keys,
+        purpose=purpose,
         sealed_pool_keys=sealed.sealed_pool_keys,
         epoch=1,
     )
     with closing(CeremonyChild()) as child:
         begun = child.ask(ceremony_pb2.CeremonyRequest(open=command)).begin
-        purpose = RECOVERY if give_keys else VERIFICATION
         for officer in officers[:2]:
             submission = make_submission(
                 new.file, officer.key, ATTEMPT, begun.exchange_public_key, purpose, b""
@@ -54,9 +53,9 @@ def opened(
     return response
 
 
-@pytest.mark.parametrize("give_keys", [True, False], ids=["recovery", "verification"])
+@pytest.mark.parametrize("purpose", [RECOVERY, VERIFICATION])
 def test_keys_not_sealed_by_a_partition_are_rejected(
-    give_keys: bool, officers: list[TestOfficer], other_officers: list[TestOfficer]
+    purpose: str, officers: list[TestOfficer], other_officers: list[TestOfficer]
 ) -> None:
     """G3, G6: an attacker who controls the store can seal known keys to the public recovery key.
 
@@ -64,17 +63,17 @@ def test_keys_not_sealed_by_a_partition_are_rejected(
     """
     new = create_domain(officers)
     own = PoolKeys.generate(POOL, 1, SecretBytes(new.backup_private_key.reveal()))
-    result = opened(officers, new, own, give_keys=give_keys)
+    result = opened(officers, new, own, purpose=purpose)
     assert result.complete
-    assert bool(result.pool_keys_secret) is give_keys
+    assert bool(result.pool_keys_secret) is (purpose == RECOVERY)
     other = create_domain(other_officers)
     for backup_key in (os.urandom(32), other.backup_private_key.reveal()):
         forged = PoolKeys.generate(POOL, 1, SecretBytes(backup_key))
         with pytest.raises(CeremonyState, match="not encrypted by a partition"):
-            opened(officers, new, forged, give_keys=give_keys)
+            opened(officers, new, forged, purpose=purpose)
     without = PoolKeys.generate(POOL, 2, SecretBytes(new.backup_private_key.reveal()))
     with pytest.raises(CeremonyState, match="not encrypted by a partition"):
-        opened(officers, new, without, give_keys=give_keys)
+        opened(officers, new, without, purpose=purpose)
 
 
 def test_restore_blob_cannot_replace_the_announced_file(
@@ -91,7 +90,7 @@ def test_restore_blob_cannot_replace_the_announced_file(
     command = ceremony_pb2.OpenCommand(
         azure_security_domain_file=announced,
         attempt_id=ATTEMPT,
-        give_keys=True,
+        purpose=RECOVERY,
         transfer_key_name="mhsm-new",
     )
     with closing(CeremonyChild()) as child:

@@ -63,12 +63,12 @@ def own(officers):
     return Domain(officers)
 
 
-def start(file=b"", azure_file=b"", **fields):
+def start(file=b"", azure_file=b"", purpose=RECOVERY, **fields):
     command = OpenCommand(
         security_domain_file=file,
         azure_security_domain_file=azure_file,
         attempt_id=ATTEMPT_ID,
-        give_keys=True,
+        purpose=purpose,
         **fields,
     )
     return child._Ceremony(CeremonyRequest(open=command))
@@ -135,15 +135,10 @@ def test_stored_pool_keys_must_contain_the_backup_key(own, change):
         unlock(changed[change])
 
 
-@pytest.mark.parametrize("is_from_release_1_8", [False, True])
 @pytest.mark.parametrize("purpose", [RECOVERY, DISK_RECOVERY, VERIFICATION, SHARE_ROTATION])
-def test_only_a_recovery_returns_a_key(own, purpose, is_from_release_1_8):
+def test_only_a_recovery_returns_a_key(own, purpose):
     is_recovery = purpose in (RECOVERY, DISK_RECOVERY)
-    command = OpenCommand(security_domain_file=own.file, attempt_id=ATTEMPT_ID)
-    if is_from_release_1_8:
-        command.give_keys = is_recovery
-    else:
-        command.purpose = purpose
+    command = OpenCommand(security_domain_file=own.file, attempt_id=ATTEMPT_ID, purpose=purpose)
     detail = b""
     if purpose == DISK_RECOVERY:
         detail = bytes(32)

@@ -22,7 +22,7 @@ def test_a_pools_life_cycle_runs_from_the_bundled_plans(
     """Runs the activation plan. With --full, runs every plan and aborts one ceremony after it has begun."""
     pool = make_pool(attended=True)
     at = ("--data-dir", str(pool.directory))
-    mhsm("officers", "make", "--output-dir", str(tmp_path / "officers"))
+    mhsm("officers", "create", "--output-dir", str(tmp_path / "officers"))
 
     def hold(name: str) -> None:
         """Hold a ceremony with the plan's own defaults."""
@@ -39,7 +39,7 @@ def test_a_pools_life_cycle_runs_from_the_bundled_plans(
     pool.await_states(["SERVING"] * 3)
     if not full:
         return
-    mhsm("officers", "make", "--output-dir", str(tmp_path / "new"))
+    mhsm("officers", "create", "--output-dir", str(tmp_path / "new"))
     # Aborted after it began: the output names the pool's ceremony and the correct command to end it.
     (tmp_path / "answers.json").write_text(json.dumps({"confirm": ["continue"] * 4 + ["abort"]}))
     broken = ("ceremony", "run", "officer-change", "--answers", "answers.json", "--output", "t.json", *at)

@@ -41,7 +41,7 @@ steps:
   - {actor: witness, action: Look around, expected: All are here}
   - actor: operator
     action: Make them
-    command: [mhsm, officers, make, --count, "{count}", --output-dir, "{directory}"]
+    command: [mhsm, officers, create, --count, "{count}", --output-dir, "{directory}"]
     expected: Files
     expected_output: created 2 officers
     outputs: ["{directory}/officer-1.crt", "{directory}/officer-2.crt"]
@@ -62,7 +62,7 @@ parameters:
 steps:
   - actor: operator
     action: Make officers
-    command: [mhsm, officers, make, --count, "1", --output-dir, "{directory}/o"]
+    command: [mhsm, officers, create, --count, "1", --output-dir, "{directory}/o"]
     expected: Files
   - actor: operator
     action: Wait
@@ -92,7 +92,7 @@ def test_a_completed_ceremony(officers_workspace: Workspace) -> None:
     assert (result["result"], result["steps_done"]) == ("completed", 3)
     assert result["transcript"] == str(workspace.transcript)
     assert "Step 2 of 3 - operator" in completed.stderr
-    assert f"$ mhsm officers make --count 2 --output-dir {output_directory}" in completed.stderr
+    assert f"$ mhsm officers create --count 2 --output-dir {output_directory}" in completed.stderr
     assert "created 2 officers" in completed.stderr, "the command's output is shown"
     assert stat.S_IMODE(workspace.transcript.stat().st_mode) == 0o600
     left = {path.name for path in workspace.directory.iterdir()}
@@ -160,7 +160,7 @@ def test_a_dry_run_does_nothing(officers_workspace: Workspace) -> None:
         "run", str(workspace.plan), "--dry-run", "--data-dir", "/nowhere", cwd=workspace.directory
     )
     assert completed.returncode == 0
-    assert "$ mhsm officers make --count 2 --output-dir '{directory}'" in completed.stdout
+    assert "$ mhsm officers create --count 2 --output-dir '{directory}'" in completed.stdout
     assert "Step 3 of 3" in completed.stdout
     built_in = ceremony("run", "recovery.yaml", "--dry-run", "--json", cwd=workspace.directory)
     assert ["mhsm", "security-domain"] in [c[:2] for c in json.loads(built_in.stdout)["commands"]]
@@ -517,7 +517,7 @@ parameters:
 steps:
   - actor: operator
     action: Make officers
-    command: [mhsm, officers, make, --count, "2", --output-dir, "{directory}/made"]
+    command: [mhsm, officers, create, --count, "2", --output-dir, "{directory}/made"]
     expected: Files
     inputs: ["{directory}/late"]
     outputs: ["{directory}/made/officer-1.crt"]
