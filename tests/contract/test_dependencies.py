@@ -20,23 +20,7 @@ PACKAGES = ("hsm_pool", "fabric_controller", "security_domain")
 NOT_INSTALLED_WITH_THE_PRODUCT = ("azure.identity", "azure.keyvault", "pkcs11", "pytest", "testcontainers")
 """Declared by the extras "pkcs11", "testing" and "testcontainers"."""
 GROUPS = tomllib.loads((ROOT / "pyproject.toml").read_text())["dependency-groups"]
-RELEASED_EXTRAS = {
-    "azure": "azure-cli",
-    "benchmark": "pycurl",
-    "browser": "playwright",
-    "coverage": "coverage",
-    "demo": "hatchling",
-    "dev": "mypy",
-    "docs": "mkdocs",
-    "fuzz": "atheris",
-    "object-store": "moto",
-    "released": "cheroot",
-    "test": "hypothesis",
-    "pkcs11": "python-pkcs11",
-    "testcontainers": "testcontainers",
-    "testing": "azure-identity",
-    "vectors": "psec",
-}
+EXTRAS = {"pkcs11": "python-pkcs11", "testcontainers": "testcontainers", "testing": "azure-identity"}
 """The published extras, each with one of its packages."""
 
 
@@ -91,10 +75,10 @@ def test_the_floors_are_not_older_than_the_generated_code():
     assert floor("grpcio") >= Version(grpcio)
 
 
-def test_the_package_offers_exactly_the_released_extras():
+def test_the_package_offers_exactly_the_extras_for_users():
     extras = WheelBuilder(str(ROOT)).metadata.core.optional_dependencies
-    assert extras.keys() == RELEASED_EXTRAS.keys()
-    for extra, package in RELEASED_EXTRAS.items():
+    assert extras.keys() == EXTRAS.keys()
+    for extra, package in EXTRAS.items():
         assert package in {Requirement(line).name for line in extras[extra]}
 
 

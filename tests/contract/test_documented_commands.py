@@ -54,6 +54,8 @@ OF_OTHERS = {
     *("--sizes", "--cases", "--clients", "--operations"),
 }
 """Options of scripts/test, scripts/benchmark, pytest, etcd, Docker and wget."""
+REMOVED = {"--rest-formats", "--rest-port"}
+"""Options that only the upgrade notes may name."""
 _OPTION = re.compile(r"--[a-z][a-z0-9-]*")
 
 
@@ -102,4 +104,6 @@ def every_option(command: click.Command) -> set[str]:
 def test_every_option_mentioned_alone_belongs_to_some_command(page: Path) -> None:
     known = every_option(mhsm) | every_option(mhsm_fabric)
     alone = {o for line in commands(page) if line.startswith("--") for o in _OPTION.findall(line)}
+    if page.name == "upgrade-notes.md":
+        known |= REMOVED
     assert alone - known - OF_OTHERS == set()

@@ -1,4 +1,4 @@
-"""A data directory of release 1.1 keeps its REST formats of key release until the operator changes them."""
+"""A stored pool that has the REST formats of 1.1 responds to key release and secure unwrap as Azure does."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ import pytest
 from hsm_pool.client import tokens
 from hsm_pool.client.connection import load_connection
 from security_domain.encoding import decode
+from tests.support.firmware import versions
 from tests.support.released_keys import JWK
 from tests.support.rest_client import RestClient
 from tests.support.running_pool import mhsm
-from tests.upgrade.released import VERSION_1_1
+from tests.upgrade.released import VERSION_1_1, VERSION_1_9
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full]
-NOTICE = "use the REST formats of 1.1"
 
 
 def formats(directory):
@@ -31,27 +31,29 @@ def formats(directory):
     return json.loads(decode(released.partition(".")[0]))["alg"], unwrapped["value"] == unwrapped["jws"]
 
 
-def test_the_formats_change_only_with_the_option(program_of, tmp_path):
+@pytest.mark.parametrize(
+    ("creator", "option", "is_patched"),
+    [(VERSION_1_1, "", False), (VERSION_1_9, "--rest-formats 1.1", True)],
+    ids=["created by 1.1", "runs an image of 1.9"],
+)
+def test_the_pool_opens_with_azures_formats(program_of, tmp_path, creator, option, is_patched):
     directory = tmp_path / "mhsm"
-    up = ("up", "--activate", f"--data-dir={directory}")
-    down = ("down", f"--data-dir={directory}")
     create = "mhsm key create --type oct --size 256 --release-policy policy.json"
+    program = program_of(creator)
     try:
-        program_of(VERSION_1_1).commands(
-            "mhsm up --activate",
+        program.commands(
+            f"mhsm up --activate {option}",
             "mhsm key new-release-policy --claim tee=good --output policy.json",
             f"{create} payload --exportable",
             f"{create} wrapping --operation secureWrapKey --operation secureUnwrapKey",
-            "mhsm down",
+            *(["mhsm firmware release", "mhsm-fabric patch 1"] if is_patched else []),
             home=tmp_path,
         )
-        assert NOTICE in mhsm(*up).stderr
         assert formats(directory) == ("ES256", True)
-        assert "the pool is running" in mhsm(*up, "--rest-formats=azure", check=False).stderr
-        for choice, expected in (("azure", ("RS256", False)), ("1.1", ("ES256", True))):
-            mhsm(*down)
-            mhsm(*up, f"--rest-formats={choice}")
-            assert NOTICE not in mhsm(*up).stderr
-            assert formats(directory) == expected
+        program.commands("mhsm down", home=tmp_path)
+        mhsm("up", f"--data-dir={directory}")
+        assert formats(directory) == ("RS256", False)
+        if is_patched:
+            assert versions(directory) == [1, 1, 1]
     finally:
-        mhsm(*down, check=False)
+        mhsm("down", f"--data-dir={directory}", check=False)

@@ -134,8 +134,7 @@ def test_a_share_counts_only_for_what_the_officer_saw(lost, make_new, officers):
             assert recovered_disk.describe(replace(other, head_digest=other.head_digest or bytes(32))) != (
                 recovered_disk.describe(shown)
             )
-            if other.settings:
-                approvals.append((submission.DISK_RECOVERY, other.digest))
+            approvals.append((submission.DISK_RECOVERY, other.digest))
         for approval in approvals:
             binding = (begun.attempt_id, begun.exchange_public_key, *approval)
             with pytest.raises(ShareRefused, match="approved a different"):
@@ -145,7 +144,7 @@ def test_a_share_counts_only_for_what_the_officer_saw(lost, make_new, officers):
 
 
 @pytest.mark.parametrize("is_azure", [False, True])
-def test_a_tool_of_release_1_7_still_submits(lost, make_new, officers, is_azure):
+def test_a_share_that_does_not_cover_the_settings_is_rejected(lost, make_new, officers, is_azure):
     new = make_new()
     with new.client("administrator") as client:
         begun = client.init_recovery(0)
@@ -163,7 +162,8 @@ def test_a_tool_of_release_1_7_still_submits(lost, make_new, officers, is_azure)
         if is_azure:
             parsed = azure_document.parse(lost.copy.header.azure_security_domain_file)
             share = azure_submission.make_submission(parsed, officer.key, officer.certificate_der, *binding)
-        assert client.submit_share(0, begun.attempt_id, share).accepted == 1
+        with pytest.raises(ShareRefused, match="approved a different"):
+            client.submit_share(0, begun.attempt_id, share)
 
 
 def test_the_disks_officers_stay_in_force(make_api_pool, make_new, officers):

@@ -209,7 +209,7 @@ NOT_RUN = {
 
 
 def officers_in(directory: Path) -> list[TestOfficer]:
-    """Return the officers that ``mhsm up --activate`` or ``mhsm officers create`` created below a directory."""
+    """Return the officers that ``mhsm up --activate`` or ``mhsm officers create`` left in a directory."""
     return [
         TestOfficer(certificate_der(key.with_suffix(".crt").read_bytes()), load_private_key(key.read_bytes()))
         for key in sorted(directory.glob("**/officer-?.key"))

@@ -34,7 +34,8 @@ def test_it_serves_while_partitions_break(managed_hsm, managed_hsm_chaos):
 def test_it_survives(managed_hsm, managed_hsm_chaos):
     with managed_hsm.client() as client:
         client.create_key("struck", key_type=2, curve=1)
-        with managed_hsm_chaos.inject_faults("kill-partition", "pause-store-leader", every_seconds=1) as struck:
+        faults = ("kill-partition", "pause-store-leader")
+        with managed_hsm_chaos.inject_faults(*faults, every_seconds=1) as struck:
             while len(struck) < 3:
                 client.sign("keys/struck", "ES256", bytes(32))
     assert {one.name for one in struck} == {"kill-partition", "pause-store-leader"}

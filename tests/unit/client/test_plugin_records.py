@@ -38,10 +38,6 @@ def test_calls_are_compared_without_their_audit_record():
     assert len(set(transfer(calls))) == 2
 
 
-def test_a_record_of_an_older_simulator_has_its_attributes():
-    assert records.rebuild({"status": 200}).status == 200
-
-
 def test_a_live_list_follows_the_server_until_its_last_refresh():
     served = []
     faults = remote._LiveList(lambda: transfer(served))

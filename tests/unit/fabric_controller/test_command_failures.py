@@ -156,14 +156,6 @@ def test_a_command_stops_waiting_if_no_controller_runs(pool, monkeypatch):
     assert pool.journal.refresh().running
 
 
-@pytest.mark.parametrize(("canary", "exit_code"), [(SERVING, 0), (PATCHED, 1)], ids=["undone", "restarted"])
-def test_a_rollback_succeeds_only_if_the_firmware_has_changed(pool, canary, exit_code):
-    """A controller of release 1.2 only restarts the partition, and reports that it is done."""
-    pool.statuses = (PATCHED, SERVING, SERVING)
-    pool.controller_steps = [({"kind": "done"}, (canary, SERVING, SERVING))]
-    assert pool.run("rollback") == exit_code
-
-
 @pytest.mark.parametrize(("node", "exit_code"), [(0, 0), (1, 1)])
 def test_an_operator_takes_over_only_the_automatic_repair_of_the_same_node(pool, node, exit_code):
     pool.statuses = (DOWN, SERVING, SERVING)
