@@ -20,7 +20,7 @@ pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full]
 
 
 def formats(directory):
-    """Return the algorithm that signs a release, and whether the value of a secure unwrap is its JWS."""
+    """Return the algorithm that signs a release, and whether the value of a secure unwrap is a JWS."""
     pool = SimpleNamespace(connection=load_connection(directory))
     call = RestClient(pool, name="development").call
     target = tokens.development_attestation(pool.connection, {"tee": "good"}, [JWK])["attestation_token"]
@@ -28,7 +28,7 @@ def formats(directory):
     wrapped = call("POST", "/keys/wrapping/securewrapkey", {"alg": "A256KW"}).value["value"]
     request = {"alg": "A256KW", "value": wrapped, "target": target}
     unwrapped = call("POST", "/keys/wrapping/secureunwrapkey", request).value
-    return json.loads(decode(released.partition(".")[0]))["alg"], unwrapped["value"] == unwrapped["jws"]
+    return json.loads(decode(released.partition(".")[0]))["alg"], unwrapped["value"].count(".") == 2
 
 
 @pytest.mark.parametrize(

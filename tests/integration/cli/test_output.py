@@ -131,9 +131,8 @@ def test_git_ignores_the_keys_of_rehearsal_officers(tmp_path: Path) -> None:
     assert "*" in (tmp_path / "o" / ".gitignore").read_text().splitlines()
 
 
-@pytest.mark.parametrize("verb", ["create", "make"])
-def test_officers_create_and_its_alias_write_a_key_and_a_certificate(verb: str, tmp_path: Path) -> None:
-    result = CliRunner().invoke(mhsm, ["officers", verb, "--count", "1", "--output-dir", str(tmp_path)])
+def test_officers_create_writes_a_key_and_a_certificate(tmp_path: Path) -> None:
+    result = CliRunner().invoke(mhsm, ["officers", "create", "--count", "1", "--output-dir", str(tmp_path)])
     assert result.exit_code == 0, result.stderr
     assert {path.name for path in tmp_path.glob("officer-*")} == {"officer-1.crt", "officer-1.key"}
 

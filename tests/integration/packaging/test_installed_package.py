@@ -92,7 +92,7 @@ def test_the_help_topics_named_in_hints_are_installed(installed: InstalledPackag
     code = installed.programs.parent.glob("lib/python*/site-packages/hsm_pool/cli/**/*.py")
     topics = {topic for file in code for topic in re.findall(r"mhsm help ([a-z0-9-]+)", file.read_text())}
     assert topics
-    for topic in {*topics, "operations"}:
+    for topic in topics:
         assert installed.run("mhsm", "help", topic).stdout.startswith("# "), topic
     found = installed.run("mhsm", "setup", "--json")
     assert json.loads(found.stdout)["fetched"] is False, found.stderr

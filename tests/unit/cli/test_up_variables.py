@@ -23,7 +23,7 @@ def given(monkeypatch: pytest.MonkeyPatch, *arguments: str, **variables: str) ->
     ("variables", "expected"),
     [
         ({"MHSM_PORT": "8443", "MHSM_PROXY_PORT": "8080"}, {"rest_port": 8443, "proxy_port": 8080}),
-        ({"MHSM_REST_PORT": "8443\r"}, {"rest_port": 8443}),
+        ({"MHSM_PORT": "8443\r"}, {"rest_port": 8443}),
         ({"MHSM_ACTIVATE": "true", "MHSM_ATTENDED": "0"}, {"activate": True, "attended": False}),
         ({"MHSM_ALLOW_HOST": "a.test, b.test"}, {"allowed_hosts": ("a.test", "b.test")}),
         ({"MHSM_TESTING": "1", "MHSM_STRICT": "true"}, {"testing": True, "strict": True}),

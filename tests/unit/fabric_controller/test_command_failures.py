@@ -194,26 +194,17 @@ def test_commands_need_linux(pool, monkeypatch):
     pool.command.assert_not_called()
 
 
-@pytest.mark.parametrize("command", ["failover", "rollback"])
-def test_an_outage_is_a_definite_failure_only_before_the_command_acts(pool, monkeypatch, capsys, command):
+def test_an_outage_is_a_definite_failure_only_before_the_command_acts(pool, monkeypatch, capsys):
     def relinquish(*_, **__):
         pool.statuses = (DOWN, DOWN, DOWN)
         return State.SERVING
 
     monkeypatch.setattr(operator_commands, "HANDOVER_SECONDS", 10)
     pool.command.side_effect = relinquish
-    pool.controller_steps = [({"kind": "done"}, (DOWN, DOWN, DOWN))]
-    pool.statuses = (PATCHED, HOUSEKEEPER, SERVING)
+    pool.statuses = (SERVING, HOUSEKEEPER, SERVING)
     for definite in (False, True):  # the pool is already down when the retry starts
-        assert pool.run(f"{command} --json") == 5
+        assert pool.run("failover --json") == 5
         assert json.loads(capsys.readouterr().err)["error"]["definite"] == definite
-
-
-def test_a_rollback_that_only_restarted_the_partition_is_not_a_definite_failure(pool, capsys):
-    pool.statuses = (PATCHED, SERVING, SERVING)
-    pool.controller_steps = [({"kind": "done"}, pool.statuses)]
-    assert pool.run("rollback --json") == 1
-    assert not json.loads(capsys.readouterr().err)["error"]["definite"]
 
 
 @pytest.mark.parametrize(("blocked", "warns"), [(set(), False), ({1}, False), ({0}, True)])

@@ -345,3 +345,15 @@ def test_a_pool_that_was_created_while_the_clock_was_ahead(tmp_path, monkeypatch
         assert x509.load_pem_x509_certificate(file.read_bytes()).not_valid_before_utc < datetime.now(UTC)
     with pytest.raises(DirectoryRefused, match=r"the clock shows .* valid only from"):
         start(tmp_path / "old")
+
+
+@pytest.mark.parametrize("stored", [None, "", "1.1"])
+def test_a_start_selects_azures_formats_for_an_older_firmware_image(tmp_path, stored):
+    directory = tmp_path / "pool"
+    provision(directory, NEW)
+    files = [directory / f"nodes/{index}/pki/rest-formats" for index in range(3)]
+    for file in files if stored is not None else ():
+        file.write_text(stored)
+    inventory.record(directory)
+    assert repair.before_start(directory) == []
+    assert [file.read_text() for file in files] == ["azure"] * 3

@@ -104,7 +104,9 @@ def test_a_restore_blob_cannot_replace_an_announced_azure_file(own, officers):
 @pytest.mark.slow
 def test_a_new_pool_stores_only_the_file_that_the_quorum_decrypted(own):
     """The other file has the same secret, but nobody has proved that its shares can be decrypted."""
-    rotation = start(own.file, new_officer_certificates_der=own.certificates, new_required=3)
+    rotation = start(
+        own.file, purpose=SHARE_ROTATION, new_officer_certificates_der=own.certificates, new_required=3
+    )
     detail = officers_digest(rotation.new_thumbprints, 3)
     own.submit(rotation, 0, purpose=SHARE_ROTATION, detail=detail)
     other_file = own.submit(rotation, 1, purpose=SHARE_ROTATION, detail=detail).next_security_domain_file
