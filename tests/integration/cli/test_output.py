@@ -83,7 +83,7 @@ def test_two_outputs_cannot_share_standard_output(arguments: tuple[str, ...]) ->
         ["audit", "export", "--output", "-"],
         ["backup", "create", "--output", "-"],
         ["firmware", "new-repository", "--output", "-", "--keys-output", "keys"],
-        ["officers", "make", "--output-dir", "-"],
+        ["officers", "create", "--output-dir", "-"],
         ["ceremony", "run", "unlock", "--output", "-"],
     ],
     ids=lambda command: " ".join(command[:2]),
@@ -125,15 +125,14 @@ def test_audit_output_shows_certificate_and_token_callers(
 
 def test_git_ignores_the_keys_of_rehearsal_officers(tmp_path: Path) -> None:
     result = CliRunner().invoke(
-        mhsm, ["officers", "make", "--count", "1", "--output-dir", str(tmp_path / "o")]
+        mhsm, ["officers", "create", "--count", "1", "--output-dir", str(tmp_path / "o")]
     )
     assert result.exit_code == 0, result.stderr
     assert "*" in (tmp_path / "o" / ".gitignore").read_text().splitlines()
 
 
-@pytest.mark.parametrize("verb", ["create", "make"])
-def test_officers_create_and_its_alias_write_a_key_and_a_certificate(verb: str, tmp_path: Path) -> None:
-    result = CliRunner().invoke(mhsm, ["officers", verb, "--count", "1", "--output-dir", str(tmp_path)])
+def test_officers_create_writes_a_key_and_a_certificate(tmp_path: Path) -> None:
+    result = CliRunner().invoke(mhsm, ["officers", "create", "--count", "1", "--output-dir", str(tmp_path)])
     assert result.exit_code == 0, result.stderr
     assert {path.name for path in tmp_path.glob("officer-*")} == {"officer-1.crt", "officer-1.key"}
 

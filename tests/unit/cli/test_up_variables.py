@@ -23,7 +23,7 @@ def given(monkeypatch: pytest.MonkeyPatch, *arguments: str, **variables: str) ->
     ("variables", "expected"),
     [
         ({"MHSM_PORT": "8443", "MHSM_PROXY_PORT": "8080"}, {"rest_port": 8443, "proxy_port": 8080}),
-        ({"MHSM_REST_PORT": "8443\r"}, {"rest_port": 8443}),
+        ({"MHSM_PORT": "8443\r"}, {"rest_port": 8443}),
         ({"MHSM_ACTIVATE": "true", "MHSM_ATTENDED": "0"}, {"activate": True, "attended": False}),
         ({"MHSM_ALLOW_HOST": "a.test, b.test"}, {"allowed_hosts": ("a.test", "b.test")}),
         ({"MHSM_TESTING": "1", "MHSM_STRICT": "true"}, {"testing": True, "strict": True}),
@@ -38,9 +38,8 @@ def test_variables_set_options(
     assert given(monkeypatch, **variables) == expected
 
 
-@pytest.mark.parametrize("flag", ["--port", "--rest-port"])
-def test_the_command_line_takes_precedence(monkeypatch: pytest.MonkeyPatch, flag: str) -> None:
-    assert given(monkeypatch, flag, "9000", MHSM_PORT="8443") == {"rest_port": 9000}
+def test_the_command_line_takes_precedence(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert given(monkeypatch, "--port", "9000", MHSM_PORT="8443") == {"rest_port": 9000}
 
 
 def test_the_start_timeout_also_applies_to_temporary_pools(monkeypatch: pytest.MonkeyPatch) -> None:
