@@ -16,7 +16,7 @@ def damaged_image(firmware: Path) -> Path | None:
         active = slots.active()
         image = slots.path(active.version)
         # The node agent rolls back an unconfirmed image by itself.
-        if image and active.confirmed and not (_has_regular_files(image) and slots.is_intact(active.version)):
+        if image and active.confirmed and not is_intact(slots, active.version):
             return image
     except (OSError, FirmwareRefused):
         pass  # this user cannot read the files, or active.json is damaged, which is reported separately
@@ -33,9 +33,11 @@ def has_malformed_state(firmware: Path) -> bool:
     return False
 
 
-def _has_regular_files(image: Path) -> bool:
-    # The partition's user can write here, and a pipe or a device would block the supervisor.
-    return all(file.is_file() for file in (*image.rglob("*.py"), *image.glob("*.json")))
+def is_intact(slots: Slots, version: int) -> bool:
+    """Like ``Slots.is_intact``, for callers outside the partition, which a pipe or a device would block."""
+    image = slots.path(version)
+    files = (*image.rglob("*.py"), *image.glob("*.json")) if image else ()
+    return all(file.is_file() for file in files) and slots.is_intact(version)
 
 
 def accept_installed_code(firmware: Path) -> None:

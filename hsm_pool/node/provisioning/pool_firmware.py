@@ -148,5 +148,10 @@ def versions_unlike_installed(directory: Path) -> list[int]:
         with suppress(FirmwareRefused, OSError):  # the node reports its damaged files
             version = slots.active().version
             if version not in images and (path := slots.path(version)):
-                images[version] = measure({package: path / package for package in PACKAGES})
-    return sorted(version for version, code in images.items() if code != running().measurement)
+                images[version] = is_installed_code(path)
+    return sorted(version for version, is_installed in images.items() if not is_installed)
+
+
+def is_installed_code(image: Path) -> bool:
+    """Return whether an unpacked image was built from the code of this installation."""
+    return measure({package: image / package for package in PACKAGES}) == running().measurement

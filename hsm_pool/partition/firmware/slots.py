@@ -204,6 +204,11 @@ class Slots:
         self._failure.unlink(missing_ok=True)
         self._write(Active(version, previous, previous_measurement=self.installed_measurement().hex()))
 
+    def reset(self, version: int) -> None:
+        """Select a version on a stopped node, without a fallback. The partition fetches a missing image."""
+        self._failure.unlink(missing_ok=True)
+        self._write(Active(version, version, confirmed=version == INSTALLED))
+
     def drop_damaged_fallback(self) -> None:
         state = self.active()
         if state.previous not in {INSTALLED, state.version} and not self.is_intact(state.previous):

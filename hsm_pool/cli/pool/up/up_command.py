@@ -29,6 +29,7 @@ from hsm_pool.cli.common.terminal import echo, escape, warn
 from hsm_pool.cli.pool import apply_command, cloud_options
 from hsm_pool.cli.pool.up import (
     damaged_files,
+    firmware_moves,
     hardening_option,
     pool_settings,
     pool_start,
@@ -138,6 +139,7 @@ def up(
         if not created:
             launcher.discard_preloader()
         writes = start_plan.plan(directory, request, losses, created=created)
+        moves = firmware_moves.plan(directory, losses)
         start = pool_start.PoolStart(
             directory,
             attached=foreground,
@@ -148,6 +150,7 @@ def up(
         if foreground:
             stack.enter_context(_in_foreground(directory, start))
         stack.enter_context(start_plan.applied(directory, losses, writes))
+        firmware_moves.apply(moves)
         damaged_files.warn_of_unusable_files(directory)
         stack.enter_context(_settled_on_failure(directory, start))
         recovery_fields = recover_from.show_review(disk, directory)
