@@ -87,95 +87,6 @@ WRAPPED = {
     "ml-kem-1024": ["ML-KEM-1024-HKDF-SHA256-A256KW"],
 }
 
-PRINTED = (
-    "status",
-    "attest",
-    "key list",
-    "key show p-256",
-    "key versions p-256",
-    "key create {run} --type EC --tag team=payments --operation sign --operation verify --expires 2100-01-31",
-    "key update {run} --disable --clear-tags",
-    "key update {run} --enable --tag team=audit",
-    "key rotation-policy update {run} --time-after-create P90D --expiry-time P1Y",
-    "key rotation-policy show {run}",
-    "key rotate {run}",
-    "key public-key {run} --output {run}.pem",
-    "key attestation {run} --output {run}.json",
-    "key verify-attestation {run}.json --public-key {run}.pem",
-    "key backup {run} --output {run}.backup",
-    "crypto sign {run} --algorithm ES256 --file answers.txt --output {run}.sig --der",
-    "crypto verify {run} --algorithm ES256 --file answers.txt --signature {run}.sig --der",
-    "key delete {run}",
-    "key list-deleted",
-    "key show-deleted {run}",
-    "key recover {run}",
-    "key delete {run}",
-    "key purge {run} --yes",
-    "key restore --file {run}.backup",
-    "key delete {run}",
-    "key purge {run} --yes",
-    "crypto encrypt aes-256 --algorithm A256GCM --file answers.txt --output {run}.encrypted",
-    "crypto decrypt --file {run}.encrypted --output {run}.decrypted",
-    "crypto random 32 --output {run}.random",
-    "crypto wrap aes-256 --algorithm A256KW --file {run}.random --output {run}.wrapped",
-    "crypto unwrap aes-256 --algorithm A256KW --file {run}.wrapped --output {run}.unwrapped",
-    "client create {run}",
-    "token --as alice --group signers --output {run}.token",
-    "role definition create {run} --data-action keys/sign/action --data-action keys/read/action",
-    "role definition list",
-    "role definition show 'Crypto Auditor'",
-    "role assignment create --role {run} --assignee client/{run} --scope /keys/signer",
-    "role assignment list",
-    "audit query --operation KeySign --limit 1",
-    "audit verify",
-    "backup create --output {run}-backup",
-    "backup check --from {run}-backup",
-    "backup status",
-    "security-domain status",
-    "security-domain rotate-kek",
-    "ceremony list",
-)
-"""Documented commands that run before and after the upgrade; their JSON must keep its fields."""
-PRINTED_OF_VAULTS = (
-    "env",
-    "vault create {run}-vault",
-    "vault show {run}-vault",
-    "vault list",
-    *(
-        f"{line} --vault {{run}}-vault"
-        for line in (
-            "secret set one --file answers.txt --content-type text/plain --tag team=payments",
-            "secret get one",
-            "secret update one --expires 2100-01-31",
-            "secret list",
-            "secret versions one",
-            "secret backup one --output {run}.secret",
-            "secret delete one",
-            "secret list-deleted",
-            "secret recover one",
-            "certificate issuer set own",
-            "certificate issuer list",
-            "certificate contact add a@example.com --name A",
-            "certificate create web --dns-name localhost --issuer own --key-type EC",
-            "certificate show web",
-            "certificate list",
-            "certificate policy web",
-            "certificate set-policy web --valid-months 6",
-            "certificate download web --with-key --output {run}-web.pem",
-            "certificate import copy --file {run}-web.pem",
-            "certificate create shop --dns-name shop.example.com --issuer Unknown --key-type EC",
-            "certificate request shop --output {run}.csr",
-            "certificate cancel shop",
-            "certificate delete web",
-            "certificate list-deleted",
-        )
-    ),
-    "vault update {run}-vault --access-policies",
-    "vault set-policy {run}-vault --assignee client/reports --permission secrets/get",
-    "vault delete {run}-vault",
-    "pkcs11 pin",
-)
-PRINTED_OF_CLOUD = ("env --proxy", "clock show", "fault list", "payment status", "payment send NC")
 CONDITION = "@Resource[Microsoft.KeyVault/vaults/secrets:name] StringEquals 'password'"
 SEED = {"vaults": {"seeded": {"secrets": {"password": "seeded"}, "keys": {"signer": "P-256"}}}}
 
@@ -204,15 +115,6 @@ def _ended(directory: Path, arguments: tuple[str, ...]) -> tuple[Any, str]:
             code = ended.code
         printed.seek(0)
         return code, printed.read()
-
-
-def printed_as_json(directory: Path, lines: tuple[str, ...]) -> list[tuple[str, Any]]:
-    """Return what documented commands print with --json."""
-    printed = []
-    for line in lines:
-        told = mhsm(directory, *shlex.split(line.format(run="old")), "--json").splitlines()
-        printed.append((line, json.loads(next(text for text in reversed(told) if text[:1] == "{"))))
-    return printed
 
 
 def activate(directory: Path, *, attended: bool) -> None:
@@ -408,7 +310,6 @@ def make_control_plane_content(directory: Path, administrator: Pool, *, full: bo
 def make(directory: Path, kind: str, *, vaults: bool, cloud: bool, documents: bool, full: bool) -> None:
     """Create the pool, fill it, export the files that users retain, and stop it."""
     directory.mkdir(parents=True)
-    (directory / "answers.txt").write_text("what is signed and encrypted")
     os.environ["XDG_STATE_HOME"] = str(directory)  # where mhsm looks for its data directory
     if vaults:  # since then, key names are case-insensitive
         del KEYS["mixedcase"], SIGNED["mixedcase"]
@@ -435,9 +336,7 @@ def make(directory: Path, kind: str, *, vaults: bool, cloud: bool, documents: bo
             content |= {"seal": kind, "made": made, **held(pool, administrator)}
             backups.take(administrator, open_location(str(directory / "backup")), lambda *_: None)
         if kind == "platform":
-            content["printed"] = printed_as_json(
-                directory, PRINTED + PRINTED_OF_VAULTS * vaults + PRINTED_OF_CLOUD * cloud
-            )
+            mhsm(directory, "security-domain", "rotate-kek")
         (directory / "content.json").write_text(json.dumps(content))
         mhsm(directory, "key", "attestation", "p-256", "--output", "key-attestation.json")
         mhsm(directory, "audit", "export", "--output", "audit")

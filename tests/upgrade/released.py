@@ -1,4 +1,4 @@
-"""Past releases whose programs and stored data must keep working, extracted from git history.
+"""Past releases, whose stored data must keep working, extracted from git history.
 
 Nothing here names a module of the product. Commands are run through the entry points in pyproject.toml, so
 these tests still work when modules move within the packages.
@@ -65,12 +65,15 @@ RELEASES = (
     VERSION_1_6,
     VERSION_1_7,
     VERSION_1_8,
+    VERSION_1_9,
 )
 """Before changing a stored format, add the last commit that writes the old one."""
 LATEST = RELEASES[-1]
-"""The release that the gate checks. The others need --full."""
+"""The release whose programs must keep working. The gate opens its data; that of the others needs --full."""
+OLDEST_IMAGE = WITH_VAULTS
+"""The oldest release whose firmware image still runs."""
 WITH_POLICY = replace(VERSION_1_0, commit="00680abf")
-"""Adds record level 7 and new documents to 1.0. Only these additions and its public API are tested."""
+"""Adds record level 7 and new documents to 1.0. Only these additions are tested."""
 WITH_REGIONS = replace(VERSION_1_2, commit="565c6dc1")
 """The last commit whose regions identify a history by its count. Only its replication is tested."""
 
@@ -92,10 +95,11 @@ class NoHistory(Exception):
 
 @dataclass(frozen=True)
 class Program:
-    """A source tree of the product, current or released, that is run with this interpreter."""
+    """A source tree of the product, current or released, and the interpreter that runs it."""
 
     tree: Path
     environment: dict[str, str] = field(default_factory=dict)
+    interpreter: str = sys.executable
 
     @property
     def scripts(self) -> dict[str, str]:
@@ -108,7 +112,7 @@ class Program:
     def python(self, *arguments: str, directory: Path | None = None, given: str | None = None) -> str:
         """Run a Python file with this tree's packages; returns what it printed."""
         completed = subprocess.run(
-            [sys.executable, *arguments],
+            [self.interpreter, *arguments],
             capture_output=True,
             text=True,
             timeout=_SECONDS,
@@ -137,7 +141,7 @@ class Program:
         """Start a command without waiting for it."""
         environment = {**os.environ, **self.environment}
         process = subprocess.Popen(
-            [sys.executable, _RUNNER], stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, env=environment
+            [self.interpreter, _RUNNER], stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, env=environment
         )
         assert process.stdin
         process.stdin.write(self._given([line], home).encode())

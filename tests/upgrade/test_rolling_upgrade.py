@@ -11,7 +11,7 @@ from typing import Self
 import pytest
 
 from hsm_pool.errors import MHSMError
-from tests.upgrade.released import Program
+from tests.upgrade.released import LATEST, OLDEST_IMAGE, Program, Release
 from tests.upgrade.stored_pool import ACTIVATION, StoredPool
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full, pytest.mark.timeout(1200)]
@@ -47,6 +47,11 @@ class Load:
                     self.done[kind] += 1
                 except MHSMError as error:
                     self.failed.append(error)
+
+
+@pytest.fixture(params=[OLDEST_IMAGE, LATEST], ids=lambda release: release.commit)
+def release(request: pytest.FixtureRequest) -> Release:
+    return request.param
 
 
 @pytest.fixture

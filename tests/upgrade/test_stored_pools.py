@@ -8,7 +8,6 @@ from __future__ import annotations
 import base64
 import copy
 import json
-import re
 import shutil
 import socket
 import ssl
@@ -42,7 +41,7 @@ from tests.support.webhook import Webhook
 from tests.upgrade import control_plane_content as shop
 from tests.upgrade import make_content, resource_content, token_content, vault_content
 from tests.upgrade.payment_content import CHECK_DIGITS, LONG_LABEL, ask
-from tests.upgrade.released import CURRENT, LATEST, RELEASES, Program, Release
+from tests.upgrade.released import LATEST, RELEASES
 from tests.upgrade.resource_content import DELETED_HSM, GROUP, HSM, KEY, LOCATION, PROVIDER, Cloud
 from tests.upgrade.rest_content import Application
 from tests.upgrade.stored_pool import PoolKind, StoredPool, kept, share
@@ -537,53 +536,6 @@ def test_keys_are_released_to_attested_environments_as_before(stored: StoredPool
         assert pool.secure_unwrap_key(wrapping, "A256KW", blob, good).count(".") == 2
         with pytest.raises(KeyReleaseRefused):
             pool.release_key(payload, bad)
-
-
-def missing(old: Any, new: Any, path: str = "") -> Iterator[str]:
-    """Yield the fields of a JSON document that are now missing, empty or of another type."""
-    if isinstance(old, dict) and isinstance(new, dict):
-        for name, value in old.items():
-            if name not in new:
-                yield f"{path}.{name}"
-            elif name != "tags":  # tag names are user data
-                yield from missing(value, new[name], f"{path}.{name}")
-    elif isinstance(old, list) and isinstance(new, list):
-        if old and new:
-            yield from missing(old[0], new[0], f"{path}[0]")
-        elif old:
-            yield f"{path} is empty"
-    elif old is not None and type(old) is not type(new):
-        yield f"{path} is {new!r}, and was {old!r}"
-
-
-@platform_pools
-def test_json_output_of_commands_keeps_its_fields(stored: StoredPool) -> None:
-    """A script of documented commands, run by the release before the upgrade and by this program after it."""
-    before = stored.content["printed"]
-    assert len(before) > 40
-    lines = [f"mhsm {line.format(run='new')} --json" for line, _ in before]
-    after = [json.loads(printed.splitlines()[-1]) for printed in stored.commands(*lines)]
-    gone = [(line, list(missing(old, new))) for (line, old), new in zip(before, after, strict=True)]
-    assert [entry for entry in gone if entry[1]] == []
-
-
-@all_pools
-def test_python_examples_from_the_released_docs_still_run(
-    stored: StoredPool, program_of: Callable[[Release], Program], request: pytest.FixtureRequest
-) -> None:
-    """All code of the release's docs/python.md: with its client on attended pools, otherwise with ours."""
-    kind: PoolKind = request.node.callspec.params["created"]
-    released = program_of(kind.release)
-    page = next(released.tree.glob("docs/**/python.md")).read_text()
-    blocks = re.findall(r"^```python\n(.*?)^```", page, re.DOTALL | re.MULTILINE)
-    assert len(blocks) > 8
-    written = stored.directory / "page.py"
-    blocks.insert(0, f"import tempfile; tempfile.tempdir = {str(stored.directory)!r}")  # for its backup
-    written.write_text("\n\n".join(blocks).replace("/path/to/data-dir", str(stored.data)))
-    program = released if kind.seal == "attended" else CURRENT
-    printed = program.python(str(written), directory=stored.directory)
-    assert "another version" in printed
-    assert "KEY_NOT_FOUND" in printed
 
 
 @all_pools

@@ -1,4 +1,4 @@
-"""What users do in each state, and how a version's outcomes are observed."""
+"""What users do in each state, and how the outcomes are observed."""
 
 from __future__ import annotations
 

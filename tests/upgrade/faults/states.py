@@ -1,4 +1,4 @@
-"""The states in which two versions are compared. Each version creates its pool with its own commands."""
+"""The states in which the actions run, and how a new pool enters each."""
 
 from __future__ import annotations
 
