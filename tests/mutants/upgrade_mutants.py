@@ -32,11 +32,19 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
+        "a tampered image is moved to the installed code",
+        "upgrade",
+        "hsm_pool/node/provisioning/unsupported_firmware.py",
+        " and firmware_images.is_intact(slots, version):",
+        ":",
+        ("tests/upgrade/test_firmware_moves.py::test_a_tampered_image_is_not_moved",),
+    ),
+    Mutant(
         "a documented function loses an argument",
         "upgrade",
         "hsm_pool/client/methods.py",
         "def purge_deleted_key(self, name: str, request_id: str | None = None) -> None:",
         "def purge_deleted_key(self, name: str) -> None:\n        request_id = None",
-        ("tests/upgrade/test_surface.py::test_the_documented_python_api_is_backward_compatible[961ec03]",),
+        ("tests/upgrade/test_surface.py::test_only_the_listed_names_are_lost",),
     ),
 )

@@ -95,11 +95,12 @@ class NoHistory(Exception):
 
 @dataclass(frozen=True)
 class Program:
-    """A source tree of the product, current or released, and the interpreter that runs it."""
+    """A source tree of the product, current or released, that is run with this interpreter."""
 
     tree: Path
     environment: dict[str, str] = field(default_factory=dict)
-    interpreter: str = sys.executable
+    spellings: dict[str, str] = field(default_factory=dict)
+    """Its names of the commands that have since been renamed, by their current names."""
 
     @property
     def scripts(self) -> dict[str, str]:
@@ -112,7 +113,7 @@ class Program:
     def python(self, *arguments: str, directory: Path | None = None, given: str | None = None) -> str:
         """Run a Python file with this tree's packages; returns what it printed."""
         completed = subprocess.run(
-            [self.interpreter, *arguments],
+            [sys.executable, *arguments],
             capture_output=True,
             text=True,
             timeout=_SECONDS,
@@ -141,7 +142,7 @@ class Program:
         """Start a command without waiting for it."""
         environment = {**os.environ, **self.environment}
         process = subprocess.Popen(
-            [self.interpreter, _RUNNER], stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, env=environment
+            [sys.executable, _RUNNER], stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, env=environment
         )
         assert process.stdin
         process.stdin.write(self._given([line], home).encode())
@@ -149,6 +150,8 @@ class Program:
         return process
 
     def _given(self, lines: Sequence[str], home: Path) -> str:
+        for current, own in self.spellings.items():
+            lines = [line.replace(current, own) for line in lines]
         return json.dumps({"scripts": self.scripts, "home": str(home), "lines": lines})
 
 
@@ -184,4 +187,5 @@ def unpack(release: Release, directory: Path, *, compiled: bool = True) -> Progr
         subprocess.run(command, check=True, timeout=_SECONDS, capture_output=True)
     (directory / ".azurite").symlink_to(ROOT / ".azurite")
     paths = os.pathsep.join(str(path) for path in (directory, directory / "proto" / "gen"))
-    return Program(directory, {"PYTHONPATH": paths, "PYTHONDONTWRITEBYTECODE": "1"})
+    environment = {"PYTHONPATH": paths, "PYTHONDONTWRITEBYTECODE": "1"}
+    return Program(directory, environment, {"mhsm officers create": "mhsm officers make"})

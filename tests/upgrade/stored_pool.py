@@ -55,7 +55,7 @@ ACTIVATION = (
     f"mhsm security-domain download --required 2 {_FILES} {_OFFICERS}",
     *(share("activation.json", officer) for officer in (1, 2, 3)),
 )
-"""Commands that activate a pool, after ``mhsm officers make --output-dir officers``."""
+"""Commands that activate a pool, after ``mhsm officers create --output-dir officers``."""
 
 
 class StoredPool:

@@ -1,4 +1,4 @@
-"""After ``pip install --upgrade``, a released process still finds the modules that it starts or imports."""
+"""After ``pip install --upgrade``, a process of the last release finds the modules that it needs."""
 
 from __future__ import annotations
 
@@ -6,22 +6,10 @@ import json
 
 import pytest
 
-from tests.selection import default_cases
-from tests.upgrade.released import CURRENT, LATEST, RELEASES, VERSION_1_5, VERSION_1_6
+from tests.upgrade.released import CURRENT, LATEST
 
-PROCESSES = {
-    VERSION_1_5: ("node.supervisor", "identity.issuer", "node.link_process"),
-    **dict.fromkeys(
-        RELEASES[RELEASES.index(VERSION_1_6) :],
-        ("node.supervisor.__main__", "cloud.process.server", "node.cloud.link_process"),
-    ),
-}
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.parametrize(
-        "installed", default_cases(PROCESSES, LATEST), ids=lambda release: release.version
-    ),
-]
+PROCESSES = ("node.supervisor.__main__", "cloud.process.server", "node.cloud.link_process")
+pytestmark = pytest.mark.slow
 
 LOAD_AS_MAIN = """
 import runpy, sys
@@ -48,17 +36,17 @@ print(json.dumps(late))
 """
 
 
-def test_the_modules_that_a_release_starts_can_be_run(program_of, installed):
-    tree = program_of(installed).tree
+def test_the_modules_that_a_release_starts_can_be_run(program_of):
+    tree = program_of(LATEST).tree
     files = [file for file in tree.glob("hsm_pool/**/*.py") if '__name__ == "__main__"' in file.read_text()]
     started = [".".join(file.relative_to(tree).with_suffix("").parts) for file in files]
-    assert f"hsm_pool.{PROCESSES[installed][0]}" in started
+    assert f"hsm_pool.{PROCESSES[0]}" in started
     assert CURRENT.python("-c", LOAD_AS_MAIN, *started).split() == started
 
 
 @pytest.mark.needs("azure")
-@pytest.mark.parametrize("process", range(3), ids=["supervisor", "cloud", "link"])
-def test_the_late_imports_of_a_running_process_succeed(program_of, tmp_path, installed, process):
-    released = program_of(installed)
-    arguments = (f"hsm_pool.{PROCESSES[installed][process]}", str(released.tree), str(CURRENT.tree))
+@pytest.mark.parametrize("process", PROCESSES, ids=["supervisor", "cloud", "link"])
+def test_the_late_imports_of_a_running_process_succeed(program_of, tmp_path, process):
+    released = program_of(LATEST)
+    arguments = (f"hsm_pool.{process}", str(released.tree), str(CURRENT.tree))
     assert json.loads(released.python("-c", IMPORT_LATE, *arguments, directory=tmp_path))

@@ -62,7 +62,7 @@ def pool(released: Program, tmp_path: Path) -> Iterator[StoredPool]:
         released.commands(
             "mhsm firmware new-repository --output repository --keys-output keys",
             "mhsm up --attended --firmware-repository repository",
-            "mhsm officers make --output-dir officers",
+            "mhsm officers create --output-dir officers",
             *ACTIVATION,
             "mhsm key create signer --type EC --curve P-256",
             home=tmp_path,

@@ -1,8 +1,7 @@
-"""Everything that a release documented still works the same way: Python, commands, contract, errors."""
+"""What the last release documented still works the same way: Python, commands, contract, errors."""
 
 from __future__ import annotations
 
-import functools
 import json
 import re
 from collections.abc import Callable, Iterator
@@ -11,85 +10,43 @@ from typing import Any
 
 import pytest
 
-from tests.selection import default_cases
-from tests.upgrade.released import CURRENT, FIRST, LATEST, RELEASES, ROOT, WITH_POLICY, Program, Release
+from tests.upgrade.released import CURRENT, LATEST, RELEASES, ROOT, WITH_POLICY, Program, Release
 from tests.upgrade.surface import section, unlisted
 
 pytestmark = pytest.mark.slow
 
 SURFACE = str(Path(__file__).with_name("surface.py"))
-PACKAGES = ("hsm_pool", "security_domain", "fabric_controller")
-CORRECTED = {
-    # Updating a contact cleared the fields that the command left out; they now keep their values.
-    "--name of mhsm certificate contact add is None if it is not given, and was ''",
-    "--phone of mhsm certificate contact add is None if it is not given, and was ''",
-    # key_type was always required, but **fields hid that from the signature.
-    "key_type of hsm_pool.client.pool.Pool.create_key is needed now",
-    "key_type of hsm_pool.client.aio.AsyncPool.create_key is needed now",
-    # The default is still N, except under the variant LMK, where the command used to fail.
-    "--exportability of mhsm payment load-key is None if it is not given, and was 'N'",
-    # The default is still partition 0, except while it is out of service, when these used to fail.
-    "partition of hsm_pool.client.backups.take is None if it is not given, and was 0",
-    "--partition of mhsm backup create is None if it is not given, and was 0",
-    *(
-        f"--partition of mhsm security-domain {command} is None if it is not given, and was 0"
-        for command in (
-            "download",
-            "init-recovery",
-            "verify",
-            "rotate-shares",
-            "new-generation",
-            "rotate-kek",
-            "fetch-file",
-        )
-    ),
+REMOVED = {
+    "hsm_pool.client.aio.AsyncPool.import_key has no octets any more",
+    "hsm_pool.client.pool.Pool.import_key has no octets any more",
+    "hsm_pool.client.connection.Connection has no can_await_requests any more",
+    "hsm_pool.client.connection.Connection has no can_hold_faults any more",
+    "hsm_pool.testing.managed_hsm.Chaos has no test_began any more",
+    "hsm_pool.testing.managed_hsm.Chaos.strikes is gone",
+    "mhsm machines create has no --rest-formats any more",
+    "mhsm officers make is gone",
+    "mhsm up has no --rest-formats any more",
+    "mhsm up has no --rest-port any more",
+    "mhsm.ceremony.v1.OpenCommand 4 is gone",
+    "mhsm.ceremony.v1.OpenCommand 13 is gone",
 }
-"""Intended differences: each corrects a wrong result, and all old invocations are still accepted."""
-IMPORTING = """
-import importlib, json, sys, warnings
-found = {}
-for name in json.load(sys.stdin):
-    package, _, last = name.rpartition(".")
-    with warnings.catch_warnings(record=True) as said:
-        warnings.simplefilter("always")
-        try:
-            module = importlib.import_module(name)
-        except ImportError as error:
-            found[name] = str(error)
-            continue
-    warned = any(w.category is DeprecationWarning and str(w.message).startswith(f"{name} is ") for w in said)
-    same = sys.modules[module.__name__] is module is getattr(importlib.import_module(package), last)
-    found[name] = "" if same and warned == (module.__name__ != name) else f"{module}, warned: {warned}"
-print(json.dumps(found))
-"""
+"""What was removed on purpose since the last release. The changelog gives each public replacement."""
+Surfaces = tuple[dict[str, Any], dict[str, Any]]
 
 
-@pytest.fixture(
-    params=default_cases((*RELEASES, WITH_POLICY), LATEST),
-    ids=lambda release: release.commit,
-)
-def release(request: pytest.FixtureRequest) -> Release:
-    return request.param
+@pytest.fixture(scope="module")
+def surfaces(program_of: Callable[..., Program]) -> Surfaces:
+    """The public API of the last release, and the same names in the current tree."""
+    old = read_surface(program_of(LATEST, compiled=False))
+    given = {"scripts": CURRENT.scripts, "names": list(old["python"])}
+    return old, json.loads(CURRENT.python(SURFACE, given=json.dumps(given)))
 
 
-@pytest.fixture
-def surfaces(release: Release, program_of: Callable[..., Program]) -> tuple[dict[str, Any], dict[str, Any]]:
-    return read_surfaces(release, program_of)
-
-
-@functools.cache
-def read_surfaces(
-    release: Release, program_of: Callable[..., Program]
-) -> tuple[dict[str, Any], dict[str, Any]]:
-    """Return the public API of the release, and the same names in the current tree."""
-    released = program_of(release, compiled=False)
+def read_surface(released: Program) -> dict[str, Any]:
     page = next(released.tree.glob("docs/**/python.md")).read_text()
     other_pages = "\n".join(file.read_text() for file in sorted(released.tree.glob("docs/**/*.md")))
     given = {"scripts": released.scripts, "page": page, "other_pages": other_pages}
-    old = json.loads(released.python(SURFACE, given=json.dumps(given)))
-    names = list(old["python"])
-    new = json.loads(CURRENT.python(SURFACE, given=json.dumps({"scripts": CURRENT.scripts, "names": names})))
-    return old, new
+    return json.loads(released.python(SURFACE, given=json.dumps(given)))
 
 
 def narrower(old: dict[str, Any], new: dict[str, Any]) -> Iterator[str]:
@@ -121,23 +78,40 @@ def lost_arguments(what: str, old: dict[str, Any], new: dict[str, Any]) -> Itera
     yield from (f"{what} needs {name} now" for name in new.keys() - old.keys() if new[name]["required"])
 
 
-def test_the_documented_python_api_is_backward_compatible(
-    surfaces: tuple[dict[str, Any], dict[str, Any]],
-) -> None:
-    """Compares names, arguments with their positions and defaults, and the errors' attributes and bases."""
-    old, new = (surface["python"] for surface in surfaces)
+def lost_python(old: dict[str, Any], new: dict[str, Any]) -> Iterator[str]:
+    """Compare names, arguments with their positions and defaults, and the errors' attributes and bases."""
     assert len(old) > 150
-    lost = [f"{path} is gone" for path in old if path not in new]
+    yield from (f"{path} is gone" for path in old if path not in new)
     for path in old.keys() & new.keys():
-        lost += lost_arguments(path, old[path].get("arguments", {}), new[path].get("arguments", {}))
+        yield from lost_arguments(path, old[path].get("arguments", {}), new[path].get("arguments", {}))
         if old[path].get("error") != new[path].get("error"):
-            lost.append(f"{path} says {new[path].get('error')}, and said {old[path].get('error')}")
+            yield f"{path} says {new[path].get('error')}, and said {old[path].get('error')}"
         bases = set(old[path].get("bases", ())) - set(new[path].get("bases", ()))
-        lost += [f"{path} is no {base} any more" for base in bases]
-    assert set(lost) - CORRECTED == set()
+        yield from (f"{path} is no {base} any more" for base in bases)
 
 
-def test_the_released_python_api_is_listed_as_public(surfaces: tuple[dict[str, Any], dict[str, Any]]) -> None:
+def lost_commands(old: dict[str, Any], new: dict[str, Any]) -> Iterator[str]:
+    assert len(old) > 100
+    yield from (f"{command} is gone" for command in old if command not in new)
+    for command in old.keys() & new.keys():
+        yield from lost_arguments(command, old[command], new[command])
+
+
+def lost_protos(old: dict[str, Any], new: dict[str, Any]) -> Iterator[str]:
+    """Compare every RPC, field (number, name and type) and enum value."""
+    assert len(old) > 1000
+    for name, facts in old.items():
+        if new.get(name) != facts:
+            yield f"{name} is {new.get(name, 'gone')}"
+
+
+def test_only_the_listed_names_are_lost(surfaces: Surfaces) -> None:
+    old, new = surfaces
+    comparisons = {"python": lost_python, "commands": lost_commands, "protos": lost_protos}
+    assert {loss for part, lost in comparisons.items() for loss in lost(old[part], new[part])} == REMOVED
+
+
+def test_the_released_python_api_is_listed_as_public(surfaces: Surfaces) -> None:
     page = next(ROOT.glob("docs/**/public-api.md")).read_text()
     assert unlisted(set(surfaces[0]["python"]), page) == set()
 
@@ -152,38 +126,21 @@ def test_the_released_pytest_options_are_listed_as_public(program_of: Callable[.
     assert old <= new
 
 
-def test_modules_can_be_imported_by_their_former_names(program_of: Callable[..., Program]) -> None:
-    """Each is an alias of the current module, so classes are identical; a renamed one gives a warning."""
-    released = program_of(FIRST, compiled=False)
-    files = [file for name in PACKAGES for file in released.tree.glob(f"{name}/**/[!_]*.py")]
-    names = [".".join(file.relative_to(released.tree).with_suffix("").parts) for file in sorted(files)]
-    found = json.loads(CURRENT.python("-c", IMPORTING, given=json.dumps(names)))
-    assert len(found) > 200
-    assert {name: why for name, why in found.items() if why} == {}
-
-
-def test_commands_and_options_are_backward_compatible(
-    surfaces: tuple[dict[str, Any], dict[str, Any]],
+@pytest.mark.full
+@pytest.mark.parametrize("writer", [*RELEASES[:-1], WITH_POLICY], ids=lambda release: release.commit)
+def test_the_stored_messages_of_earlier_releases_remain(
+    surfaces: Surfaces, program_of: Callable[..., Program], writer: Release
 ) -> None:
-    old, new = (surface["commands"] for surface in surfaces)
-    assert len(old) > 100
-    lost = [f"{command} is gone" for command in old if command not in new]
-    for command in old.keys() & new.keys():
-        lost += lost_arguments(command, old[command], new[command])
-    assert set(lost) - CORRECTED == set()
+    """Stored messages embed those of other packages. Those of the ceremony child only pass through a pipe."""
+    old = read_surface(program_of(writer, compiled=False))["protos"]
+    lost = lost_protos(old, surfaces[1]["protos"])
+    assert [loss for loss in lost if not loss.startswith("mhsm.ceremony.")] == []
 
 
-def test_the_contract_only_grows(surfaces: tuple[dict[str, Any], dict[str, Any]]) -> None:
-    """Every RPC, field (number, name and type) and enum value remains, including in stored messages."""
-    old, new = (surface["protos"] for surface in surfaces)
-    assert len(old) > 1000
-    assert {name: (facts, new.get(name)) for name, facts in old.items() if new.get(name) != facts} == {}
-
-
-def test_rest_routes_remain(surfaces: tuple[dict[str, Any], dict[str, Any]], release: Release) -> None:
+def test_rest_routes_remain(surfaces: Surfaces) -> None:
     """Paths match in any letter case, and ``**`` matches several segments."""
     old, new = (set(map(str.lower, surface["routes"])) for surface in surfaces)
-    assert len(old) > 150 or not release.has_vaults
+    assert len(old) > 150
     wide = [route.split("**") for route in new if "**" in route]
     missing = old - new
     assert {

@@ -45,11 +45,12 @@ class SignedImageNeeded(Exception):
 
 
 def plan(directory: Path) -> list[Move]:
-    """Return the moves of one pool's nodes on this machine, or raise SignedImageNeeded. Nothing is written."""
+    """Return the moves of one pool's nodes on this machine, or raise SignedImageNeeded. Writes nothing."""
     moves = []
     for name in table.existing(directory, ["nodes/N/firmware/active.json"]):
         firmware = (directory / name).parent
-        if manifest := _unsupported_image(firmware):
+        # The node agent's user can write to the node's directory.
+        if not firmware.is_symlink() and (manifest := _unsupported_image(firmware)):
             # The image's own number counts too, because the floor's file can be lost or outdated.
             floor = max(_stored_floor(firmware), manifest.security_version)
             new = INSTALLED
@@ -60,13 +61,12 @@ def plan(directory: Path) -> list[Move]:
 
 
 def _unsupported_image(firmware: Path) -> Manifest | None:
-    """Return the active image's manifest if it cannot run. A damaged image is reported elsewhere, and stays."""
+    """Return the active image's manifest if it cannot run. A damaged image is never moved."""
     slots = Slots(firmware)
     with suppress(FirmwareRefused, OSError):
         version = slots.active().version
         image = slots.path(version)
-        is_unsupported = image and not firmware.is_symlink() and (image / _UNSUPPORTED_MODULE).exists()
-        if image and is_unsupported and firmware_images.is_intact(slots, version):
+        if image and (image / _UNSUPPORTED_MODULE).exists() and firmware_images.is_intact(slots, version):
             return inspect_unpacked(image)[0]
     return None
 

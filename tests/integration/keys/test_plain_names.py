@@ -12,7 +12,6 @@ from hsm_pool.client.aio import AsyncPool
 from hsm_pool.client.locations import open_location
 from hsm_pool.errors import InvalidField
 from mhsm.crypto.v1 import crypto_pb2
-from tests.upgrade.call_forms import sample
 
 BUILDERS = [
     function
@@ -21,10 +20,22 @@ BUILDERS = [
 ]
 
 
+def sample(hint):
+    """Return a valid value for a type annotation."""
+    values = {
+        "Ciphertext": crypto_pb2.Ciphertext(ciphertext=b"c"),
+        "tuple": (b"a", b"b"),
+        "bytes": b"a",
+        "str": "a",
+    }
+    value = next(value for kind, value in values.items() if kind in hint)
+    return [value] if "Sequence" in hint else value
+
+
 @pytest.mark.parametrize("build", BUILDERS)
 def test_every_request_has_the_resource_name(build):
     parameters = list(inspect.signature(build).parameters.values())[1:]
-    others = [sample(item.name, item.annotation) for item in parameters if item.default is item.empty]
+    others = [sample(item.annotation) for item in parameters if item.default is item.empty]
     assert build("My-key-1", *others).request.name == "keys/My-key-1"
     for name in ("keys/k", "keys/k/versions/1", "vaults/v/keys/k"):
         assert build(name, *others).request.name == name

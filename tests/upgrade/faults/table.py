@@ -1,4 +1,4 @@
-"""The expected outcome of each action in each state. ``python -m tests.upgrade.faults.table`` records them."""
+"""The expected outcomes in each state. ``python -m tests.upgrade.faults.table`` records them."""
 
 from __future__ import annotations
 
