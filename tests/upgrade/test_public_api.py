@@ -21,7 +21,9 @@ _RUN_MODULE = re.compile(r'-m(?: |", ")((?:hsm_pool|fabric_controller)[\w.]*\w|f
 
 
 def read(*patterns: str) -> list[str]:
-    return [file.read_text() for pattern in patterns for file in ROOT.glob(pattern) if file.is_file()]
+    """The upgrade notes are left out, because they name what was removed."""
+    files = (file for pattern in patterns for file in ROOT.glob(pattern) if file.name != "upgrade-notes.md")
+    return [file.read_text() for file in files if file.is_file()]
 
 
 @pytest.mark.needs("test")
