@@ -5,7 +5,6 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from hsm_pool import __version__
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.common.terminal import warn
@@ -42,7 +41,7 @@ def apply(moves: dict[Path, list[Move]]) -> None:
         for old, new in sorted({(move.old, move.new) for move in nodes}):
             signed = f", signed as version {new}" if new else ""
             warn(
-                f"mhsm {__version__} cannot run firmware version {old}, so the pool in {pool} was moved to "
+                f"this release cannot run firmware version {old}, so the pool in {pool} was moved to "
                 f"the installed code{signed}; its keys are unchanged, but officers will see a new measurement"
             )
 
