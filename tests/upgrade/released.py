@@ -35,6 +35,8 @@ class Release:
     """Whether it has Resource Manager, and with it role conditions, testing pools and the Payment HSM."""
     has_documents: bool = False
     """Whether it has documents.db, and with it record level 6: events, failover and control-plane roles."""
+    has_backup_settings: bool = False
+    """Whether its full backups record the pool's settings."""
     version: str | None = None
     """The version that it records in the data directory."""
 
@@ -51,7 +53,7 @@ VERSION_1_5 = replace(VERSION_1_0, commit="63844c22", version="1.5.0")
 VERSION_1_6 = replace(VERSION_1_0, commit="e2535436", version="1.6.0")
 VERSION_1_7 = replace(VERSION_1_0, commit="9d14b96d", version="1.7.0")
 VERSION_1_8 = replace(VERSION_1_0, commit="bb67dac1", version="1.8.0")
-VERSION_1_9 = replace(VERSION_1_0, commit="9d9ca4b0", version="1.9.0")
+VERSION_1_9 = replace(VERSION_1_0, commit="9d9ca4b0", version="1.9.0", has_backup_settings=True)
 RELEASES = (
     FIRST,
     WITH_VAULTS,

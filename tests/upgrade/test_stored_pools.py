@@ -655,7 +655,9 @@ def test_one_disk_recovers_in_a_new_pool(created: StoredPool, tmp_path: Path) ->
 
 @pytest.mark.full
 @attended_pools
-def test_the_full_backup_restores_in_a_new_pool(created: StoredPool, tmp_path: Path) -> None:
+def test_the_full_backup_restores_in_a_new_pool(
+    created: StoredPool, tmp_path: Path, request: pytest.FixtureRequest
+) -> None:
     """The new pool gets only the backup, the security-domain file and a quorum of officers."""
     kept_files = ("backup", "officers", "security-domain.json", "content.json")
     for name in kept_files:
@@ -671,8 +673,10 @@ def test_the_full_backup_restores_in_a_new_pool(created: StoredPool, tmp_path: P
             "mhsm backup check --from backup",
             "mhsm backup restore --from backup --yes --json",
         )
-        (unknown,) = json.loads(restored)["exceptions"]
-        assert "does not record its pool's settings" in unknown
+        exceptions = json.loads(restored)["exceptions"]
+        unknown = ["does not record its pool's settings" in each for each in exceptions]
+        kind: PoolKind = request.node.callspec.params["created"]
+        assert unknown == ([] if kind.release.has_backup_settings else [True])
         assert_recovered(created, new)
     finally:
         new.end()
