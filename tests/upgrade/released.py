@@ -1,4 +1,4 @@
-"""Past releases whose programs and stored data must keep working, extracted from git history.
+"""Past releases, whose stored data must keep working, extracted from git history.
 
 Nothing here names a module of the product. Commands are run through the entry points in pyproject.toml, so
 these tests still work when modules move within the packages.
@@ -35,6 +35,8 @@ class Release:
     """Whether it has Resource Manager, and with it role conditions, testing pools and the Payment HSM."""
     has_documents: bool = False
     """Whether it has documents.db, and with it record level 6: events, failover and control-plane roles."""
+    has_backup_settings: bool = False
+    """Whether its full backups record the pool's settings."""
     version: str | None = None
     """The version that it records in the data directory."""
 
@@ -51,7 +53,7 @@ VERSION_1_5 = replace(VERSION_1_0, commit="63844c22", version="1.5.0")
 VERSION_1_6 = replace(VERSION_1_0, commit="e2535436", version="1.6.0")
 VERSION_1_7 = replace(VERSION_1_0, commit="9d14b96d", version="1.7.0")
 VERSION_1_8 = replace(VERSION_1_0, commit="bb67dac1", version="1.8.0")
-VERSION_1_9 = replace(VERSION_1_0, commit="9d9ca4b0", version="1.9.0")
+VERSION_1_9 = replace(VERSION_1_0, commit="9d9ca4b0", version="1.9.0", has_backup_settings=True)
 RELEASES = (
     FIRST,
     WITH_VAULTS,
@@ -65,12 +67,15 @@ RELEASES = (
     VERSION_1_6,
     VERSION_1_7,
     VERSION_1_8,
+    VERSION_1_9,
 )
 """Before changing a stored format, add the last commit that writes the old one."""
 LATEST = RELEASES[-1]
-"""The release that the gate checks. The others need --full."""
+"""The release whose programs must keep working. The gate opens its data; that of the others needs --full."""
+OLDEST_IMAGE = WITH_VAULTS
+"""The oldest release whose firmware image still runs."""
 WITH_POLICY = replace(VERSION_1_0, commit="00680abf")
-"""Adds record level 7 and new documents to 1.0. Only these additions and its public API are tested."""
+"""Adds record level 7 and new documents to 1.0. Only these additions are tested."""
 WITH_REGIONS = replace(VERSION_1_2, commit="565c6dc1")
 """The last commit whose regions identify a history by its count. Only its replication is tested."""
 
@@ -96,6 +101,8 @@ class Program:
 
     tree: Path
     environment: dict[str, str] = field(default_factory=dict)
+    spellings: dict[str, str] = field(default_factory=dict)
+    """Its names of the commands that have since been renamed, by their current names."""
 
     @property
     def scripts(self) -> dict[str, str]:
@@ -145,6 +152,8 @@ class Program:
         return process
 
     def _given(self, lines: Sequence[str], home: Path) -> str:
+        for current, own in self.spellings.items():
+            lines = [line.replace(current, own) for line in lines]
         return json.dumps({"scripts": self.scripts, "home": str(home), "lines": lines})
 
 
@@ -180,4 +189,5 @@ def unpack(release: Release, directory: Path, *, compiled: bool = True) -> Progr
         subprocess.run(command, check=True, timeout=_SECONDS, capture_output=True)
     (directory / ".azurite").symlink_to(ROOT / ".azurite")
     paths = os.pathsep.join(str(path) for path in (directory, directory / "proto" / "gen"))
-    return Program(directory, {"PYTHONPATH": paths, "PYTHONDONTWRITEBYTECODE": "1"})
+    environment = {"PYTHONPATH": paths, "PYTHONDONTWRITEBYTECODE": "1"}
+    return Program(directory, environment, {"mhsm officers create": "mhsm officers make"})

@@ -11,7 +11,7 @@ from typing import Self
 import pytest
 
 from hsm_pool.errors import MHSMError
-from tests.upgrade.released import Program
+from tests.upgrade.released import LATEST, OLDEST_IMAGE, Program, Release
 from tests.upgrade.stored_pool import ACTIVATION, StoredPool
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full, pytest.mark.timeout(1200)]
@@ -49,6 +49,11 @@ class Load:
                     self.failed.append(error)
 
 
+@pytest.fixture(params=[OLDEST_IMAGE, LATEST], ids=lambda release: release.commit)
+def release(request: pytest.FixtureRequest) -> Release:
+    return request.param
+
+
 @pytest.fixture
 def pool(released: Program, tmp_path: Path) -> Iterator[StoredPool]:
     """An attended pool of the release that gets its firmware from a repository."""
@@ -57,7 +62,7 @@ def pool(released: Program, tmp_path: Path) -> Iterator[StoredPool]:
         released.commands(
             "mhsm firmware new-repository --output repository --keys-output keys",
             "mhsm up --attended --firmware-repository repository",
-            "mhsm officers make --output-dir officers",
+            "mhsm officers create --output-dir officers",
             *ACTIVATION,
             "mhsm key create signer --type EC --curve P-256",
             home=tmp_path,
