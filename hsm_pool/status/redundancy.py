@@ -87,7 +87,7 @@ class Redundancy:
     """Whether an operator's goal has halted while automatic healing is on."""
     lost_audit_logs: Collection[int] = ()
     foreign_members: Collection[int] = ()
-    """The nodes whose etcd member runs, but not as their member of the pool's cluster."""
+    """The nodes whose etcd member does not belong to the pool's cluster."""
     forked: Collection[int] = ()
     """The partitions whose history differs from the others'."""
 
@@ -134,8 +134,14 @@ def assess(connection: Connection, rows: list[PartitionStatus], reports: _Report
     members = _members(connection, reports)
     is_external = any(report.external_store for report in reports.values())
     foreign = [each.index for each in members if each.health is MemberHealth.FOREIGN and not is_external]
-    forked = forks.forked_partitions(rows, foreign)
-    if not is_external:  # firmware of 1.9 or earlier reports a member of any cluster as healthy
+    # Firmware of 1.9 or earlier uses a member of any cluster, and reports it as healthy.
+    in_use = [
+        node
+        for node in reports.keys() & foreign
+        if reports[node].store_members[node].health == MemberHealth.HEALTHY
+    ]
+    forked = forks.forked_partitions(rows, foreign, in_use)
+    if not is_external:
         members = [_as_foreign(each) if each.index in forked else each for each in members]
     problems = [
         Problem("store_member", member.index, f"etcd member {member.index} at {member.endpoint} {text}")
@@ -254,7 +260,9 @@ def _link_problems(
 ) -> Iterator[Problem]:
     """Yield the failed links, except those to a process that is already reported as unreachable."""
     partitions_down = {row.index for row in rows if not row.responds}
-    members_down = {member.index for member in members if member.health is MemberHealth.UNREACHABLE}
+    members_down = {
+        each.index for each in members if each.health in {MemberHealth.UNREACHABLE, MemberHealth.FOREIGN}
+    }
     endpoints = defaultdict(list)
     for source, report in reports.items():
         for link in report.failed_links:

@@ -5,6 +5,7 @@ The check runs in a short-lived child process, because only the failing process'
 
 from __future__ import annotations
 
+import os
 import struct
 import sys
 from itertools import chain
@@ -27,13 +28,17 @@ def is_partition_damaged(directory: Path) -> bool:
 
 
 def is_store_damaged(store: Path) -> bool:
-    """Read the database and the log. Other errors than damage raise OSError."""
+    """Read the database and the log. Other errors than damage, or another user's files, raise OSError."""
     from google.protobuf.message import DecodeError  # the node agent does not need this module
 
     try:
         return _lacks_state(store, _read_database(store)) or _has_damaged_record(store)
     except (ValueError, DecodeError, struct.error):
         return True
+    except PermissionError:  # for example, root has restored a snapshot there
+        if any(each.lstat().st_uid != os.geteuid() for each in (store / "member").iterdir()):
+            return True
+        raise
 
 
 def _read_database(store: Path) -> int:

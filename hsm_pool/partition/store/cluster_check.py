@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -62,6 +62,15 @@ class ClusterCheck:
             return True
         chosen = store_cluster.choose(known, [each and _cluster_of(each) for each in self._ask_all()])
         return chosen is not None and self._learn(known, chosen) and found.agrees_with(chosen)
+
+    def is_removed(self, number: int, accepted: Collection[MemberListResponse]) -> bool:
+        """Return whether the other members agree that this endpoint's node has no member.
+
+        A member that was removed while it was stopped does not know that, and only keeps exiting.
+        """
+        if not (self._peer_urls and accepted):
+            return False
+        return not any(self._peer_urls[number] in _cluster_of(listed).members for listed in accepted)
 
     def _learn(self, known: Cluster | None, cluster: Cluster) -> bool:
         """Replace ``known``. Return False if another thread has learned a different cluster meanwhile."""

@@ -381,30 +381,31 @@ class EtcdClient:
         """Check all endpoints at once, within ``CALL_SECONDS``. Nothing is written."""
         read = rpc_pb2.RangeRequest(key=self._key(""), keys_only=True)
         reads = [self._workers.submit(each.kv.Range, read, timeout=CALL_SECONDS) for each in self._endpoints]
-        return [
-            self._health(number, listed, has_quorum=reads[number].exception() is None)
-            for number, listed in enumerate(self._list_members_of_all())
-        ]
+        lists = self._list_members_of_all()
+        accepted = {
+            number: listed
+            for number, listed in enumerate(lists)
+            if listed and self._accepts(self._endpoints[number], listed)
+        }
+        health = []
+        for number, linearizable_read in enumerate(reads):
+            if number in accepted:
+                has_quorum = linearizable_read.exception() is None
+                health.append(MemberHealth.HEALTHY if has_quorum else MemberHealth.NO_QUORUM)
+            elif lists[number] or self._cluster.is_removed(number, accepted.values()):
+                health.append(MemberHealth.FOREIGN)
+            else:
+                health.append(MemberHealth.UNREACHABLE)
+        return health
 
     def first_member_health(self) -> MemberHealth:
-        """Check only the member on this partition's node. A healthy one costs a single call."""
+        """Check the member on this partition's node. A healthy one costs a single call."""
         endpoint = self._endpoints[0]
         read = rpc_pb2.RangeRequest(key=self._key(""), keys_only=True)
-        has_quorum = False
         with suppress(grpc.RpcError):
             if _is_checked(endpoint, endpoint.kv.Range(read, timeout=CALL_SECONDS).header):
                 return MemberHealth.HEALTHY
-            has_quorum = True
-        return self._health(0, _list_members(endpoint), has_quorum=has_quorum)
-
-    def _health(
-        self, number: int, listed: rpc_pb2.MemberListResponse | None, *, has_quorum: bool
-    ) -> MemberHealth:
-        if listed is None:
-            return MemberHealth.UNREACHABLE
-        if not self._accepts(self._endpoints[number], listed):
-            return MemberHealth.FOREIGN
-        return MemberHealth.HEALTHY if has_quorum else MemberHealth.NO_QUORUM
+        return self.member_health()[0]
 
     def reads(self, number: int) -> bool:
         """Return whether a member responds to a read, which it does not while it is being defragmented."""

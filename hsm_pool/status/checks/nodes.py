@@ -180,8 +180,13 @@ def _restore(observed: Observations, row: PartitionStatus, process: str) -> tupl
         return ()
     if row.state in {"UNREACHABLE", "STARTING", "HEALING"}:
         return ()  # it is about to serve through the other members, and must then be drained first
+    found = observed.health.node_conditions.get(row.index)
+    if found is NodeCondition.DATA_LOST:
+        return repairs.replacement(
+            observed, row.index, f"etcd cannot use the data in nodes/{row.index}/store:"
+        )
     condition = f"if the store member's log reports damaged data in nodes/{row.index}/store:"
-    if observed.health.node_conditions.get(row.index) in {None, NodeCondition.DATA_LOST}:
+    if found is None:
         return repairs.replacement(observed, row.index, condition)
     # The agent has found no damage. If the cause is a used port, for example, a new member fails too. And
     # if two members have different data, the one that starts later exits, even if the other is corrupt.

@@ -98,12 +98,12 @@ def run(incident, site, seed):
         follow(incident, site, tasks)
 
 
-def follow(incident, site, tasks, **options):
+def follow(incident, site, tasks):
     states = incident.states
     endings = set(states[0].endings)
     if sum(bool(state.damages) for state in states) > 1:  # on different nodes, neither can be replaced
         endings.add(Ending.BACKUP)
-    operator = Operator(site, tasks, may_discard=any(state.may_discard for state in states), **options)
+    operator = Operator(site, tasks, may_discard=any(state.may_discard for state in states))
     ending = operator.follow()
     if ending not in endings:
         raise WrongAdvice(f"the steps end in {ending.value}: {operator.actions}")

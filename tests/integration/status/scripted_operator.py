@@ -55,12 +55,10 @@ class Operator:
     The function gets the finding's steps. It returns an Ending if the steps lead to a new pool.
     """
 
-    def __init__(self, site, tasks, *, may_discard, read=read_findings, patience=_PATIENCE_SECONDS):
+    def __init__(self, site, tasks, *, may_discard):
         self._site = site
         self._tasks = tasks
         self._may_discard = may_discard
-        self._read = read
-        self._patience = patience
         self._status = {}
         self._findings = {}
         self.actions = []
@@ -93,7 +91,7 @@ class Operator:
 
     def _await_advice(self):
         """Wait for a new step, or for a healthy pool, that two consecutive statuses agree on."""
-        deadline = time.monotonic() + self._patience
+        deadline = time.monotonic() + _PATIENCE_SECONDS
         previous = "nothing yet"
         while time.monotonic() < deadline:
             advice = self._first_advice()
@@ -130,7 +128,7 @@ class Operator:
 
     def _advice_on(self, machine, seen):
         """A step that reads another machine's status continues there. ``seen`` collects the statuses."""
-        seen[machine] = self._read(self._site, machine)
+        seen[machine] = read_findings(self._site, machine)
         findings = [each for each in seen[machine]["findings"] if each["steps"]]
         for finding in findings:
             self._check(finding)

@@ -23,9 +23,12 @@ SIGNS = {
 }
 
 
-def diagnosed(nodes, members, machines=1, **fields):
+def diagnosed(nodes, members, machines=1, with_old_firmware=None, **fields):
     observed = observe(*nodes, machines=machines)
-    health = assess(CONNECTION, observed.rows, reports(health=members, **fields))
+    reported = reports(health=members, **fields)
+    if with_old_firmware is not None:
+        reported |= reports([with_old_firmware], **fields)
+    health = assess(CONNECTION, observed.rows, reported)
     return health, diagnose(replace(observed, health=health))
 
 
@@ -36,7 +39,7 @@ def at(node, value, others):
 @pytest.mark.parametrize(("sign", "node", "machines"), list(product(SIGNS, ALL, (1, 3))))
 def test_a_fork_is_reported_and_its_steps_hide_no_loss(sign, node, machines):
     row, member = SIGNS[sign]
-    health, findings = diagnosed(at(node, row, SHARED), at(node, member, "HEALTHY"), machines)
+    health, findings = diagnosed(at(node, row, SHARED), at(node, member, "HEALTHY"), machines, node)
     assert (findings[0].code, findings[0].node) == (Code.STORE_FORKED, node)
     assert [each.health == "HEALTHY" for each in health.store_members] == at(node, False, True)
     assert health.failure_tolerance == 0
@@ -60,8 +63,9 @@ def test_partitions_that_only_lag_or_have_not_loaded_the_store_are_no_fork():
         assert not diagnosed(nodes, ["HEALTHY"] * 3)[0].forked, nodes
 
 
-def test_a_foreign_member_that_no_partition_has_used_is_no_fork():
-    health, _ = diagnosed([SHARED] * 3, at(2, "FOREIGN", "HEALTHY"))
+def test_a_foreign_member_that_no_partition_uses_is_no_fork():
+    lagging = {"applied_sequence": 4, "head": "earlier"}
+    health, _ = diagnosed(at(2, lagging, SHARED), at(2, "FOREIGN", "HEALTHY"))
     assert (health.forked, health.foreign_members, health.failure_tolerance) == ([], [2], 0)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import signal
 from contextlib import ExitStack, contextmanager
 from functools import partial
@@ -67,6 +68,31 @@ def remove_members(site, nodes):
             by_hand.retry(last, "member", "remove", ids[member.peer_url])
 
 
+@contextmanager
+def node_held_down(site, index):
+    directory = f"--data-dir {site.directory(index)}"
+    site.run(f"mhsm fault hold kill-node --partition {index} {directory}")
+    yield
+    site.run(f"mhsm fault release {directory}")
+
+
+def remove_stopped_member(site, nodes):
+    """The member's own log then lacks its removal."""
+    (index,) = nodes
+    other = member_of(site, (index + 1) % len(ALL))
+    with node_held_down(site, index):
+        by_hand.retry(other, "member", "remove", by_hand.member_ids(other)[member_of(site, index).peer_url])
+
+
+def restore_in_running_pool(site, nodes):
+    """The files keep the operator as their owner. If that is root, the member cannot read them."""
+    (index,) = nodes
+    member = member_of(site, index)
+    with node_held_down(site, index):
+        shutil.rmtree(member.data_directory)
+        by_hand.retry(member, "snapshot", "restore", site.snapshot, f"--data-dir={member.data_directory}")
+
+
 def copy_other_node(site, nodes):
     with stopped(site):
         for index in ALL:
@@ -90,3 +116,4 @@ PROCEDURES = {
     "other-node": copy_other_node,
     "other-pool": copy_other_pool,
 }
+AT_ONE_NODE = {"remove-stopped": remove_stopped_member, "restore-running": restore_in_running_pool}

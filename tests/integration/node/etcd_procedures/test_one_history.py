@@ -7,6 +7,7 @@ import random
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
+from functools import partial
 from typing import NamedTuple
 
 import pytest
@@ -14,7 +15,12 @@ import pytest
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import KeyNotFound, KeyNotUsable, MHSMError
 from mhsm.keys.v1.keys_pb2 import KeyAttributes
-from tests.integration.node.etcd_procedures.procedures import PROCEDURES, member_of, others_paused
+from tests.integration.node.etcd_procedures.procedures import (
+    AT_ONE_NODE,
+    PROCEDURES,
+    member_of,
+    others_paused,
+)
 from tests.integration.status import sites
 from tests.integration.status.scripted_operator import Ending, Operator, read_findings
 from tests.support import etcd_by_hand as by_hand
@@ -33,7 +39,11 @@ class Case(NamedTuple):
         return "-".join(map(str, self))
 
 
-CASES = [Case(*each) for each in itertools.product(("OneMachine", "ThreeMachines"), PROCEDURES, (1, 2, 3))]
+SITES = ("OneMachine", "ThreeMachines")
+CASES = [
+    *itertools.starmap(Case, itertools.product(SITES, PROCEDURES, (1, 2, 3))),
+    *itertools.starmap(Case, itertools.product(SITES, AT_ONE_NODE, (1,))),
+]
 
 
 @pytest.fixture(scope="module")
@@ -55,7 +65,7 @@ def enter(parent, case, nodes, site):
     site.create_key("latest")
     with site.client() as client:
         disable_key(client)
-    PROCEDURES[case.procedure](site, nodes)
+    (PROCEDURES | AT_ONE_NODE)[case.procedure](site, nodes)
 
 
 def prepared(parent, case):
@@ -152,6 +162,24 @@ def test_a_sample(parent, seed):
 @pytest.mark.parametrize("case", CASES, ids=str)
 def test_a_procedure(parent, case, seed):
     run_case(parent, case, seed)
+
+
+@pytest.mark.full
+@pytest.mark.independent
+@pytest.mark.parametrize("procedure", [*PROCEDURES, *AT_ONE_NODE])
+def test_the_controller_repairs_one_node(parent, procedure, seed):
+    case = Case("OneMachine", procedure, 1)
+    with prepared(parent, case) as site:
+        site.start = partial(site.up, options="--auto-heal")
+        nodes = random.Random(f"{seed} {case}").sample(ALL, 1)
+        enter(parent, case, nodes, site)
+        admission = site.node_directory(nodes[0]) / "admission.json"
+        until(
+            lambda: admission.exists() and not read_findings(site)["findings"],
+            120,
+            lambda: str(site.status()),
+        )
+        assert set(assert_no_split(site, seconds=30)) == set(ALL)
 
 
 @pytest.mark.full

@@ -218,6 +218,24 @@ def test_a_call_waits_for_only_one_silent_member(members):
     assert [member.writes for member in members] == [0, 1, 0]
 
 
+@pytest.mark.parametrize(
+    ("second", "third", "is_external", "health"),
+    [
+        ("bc", "bc", False, MemberHealth.FOREIGN),
+        ("bc", "", False, MemberHealth.FOREIGN),
+        ("bc", "abc", False, MemberHealth.UNREACHABLE),
+        ("", "", False, MemberHealth.UNREACHABLE),
+        ("bc", "bc", True, MemberHealth.UNREACHABLE),
+    ],
+)
+def test_a_silent_member_is_foreign_if_the_others_have_removed_it(
+    members, second, third, is_external, health
+):
+    for member, listed in zip(members, ("", second, third), strict=True):
+        member.members = listed
+    assert members.client(is_external=is_external).first_member_health() is health
+
+
 @pytest.mark.parametrize("content", [b"", b"[]", b"{}", b"\xff"])
 def test_a_damaged_file_is_written_again(members, content):
     members.file.write_bytes(content)
