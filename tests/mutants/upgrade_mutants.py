@@ -34,7 +34,7 @@ MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "a tampered image is moved to the installed code",
         "upgrade",
-        "hsm_pool/node/provisioning/unsupported_firmware.py",
+        "hsm_pool/node/files/unsupported_firmware.py",
         " and firmware_images.is_intact(slots, version):",
         ":",
         ("tests/upgrade/test_firmware_moves.py::test_a_tampered_image_is_not_moved",),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 
 import pytest
@@ -43,6 +44,19 @@ def split(site, released):
         client.get_key("keys/minority")
 
 
+def begin_new_audit_log(site):
+    directory = f"--data-dir {site.operator}"
+    assert "differ" in site.run(f"mhsm audit verify {directory}", codes=(6,)).stderr
+    site.use("mhsm down")
+    assert "KeyCreate" in site.run(f"mhsm audit query --partition 2 --key minority {directory}").stdout
+    (site.node_directory(2) / "audit").rename(site.home / "archive")
+    site.up()
+    (log_id,) = set(
+        re.findall(r"--known-lost (\w{32})", site.run(f"mhsm audit verify {directory}", codes=(6,)).stderr)
+    )
+    site.use(f"mhsm audit verify --known-lost {log_id}")
+
+
 def test_the_advice_keeps_the_writes_of_both_sides(program_of, tmp_path):
     site = sites.OneMachine(tmp_path, attended=False)
     rescue = sites.OneMachine(tmp_path, attended=False)
@@ -73,3 +87,4 @@ def test_the_advice_keeps_the_writes_of_both_sides(program_of, tmp_path):
             with Pool.connect(site.operator, partition=index) as client:
                 for name in ("minority", "majority"):
                     client.sign(f"keys/{name}", "ES256", bytes(32))
+        begin_new_audit_log(site)

@@ -20,6 +20,9 @@ _ACCEPT_OTHER_CLUSTER: Final = Step(
     "the pool, delete nodes/*/partition/store-cluster.json, and start the pool",
     manual=Manual.FILES,
 )
+_START_OWN_CLUSTER: Final = Step(
+    text="otherwise, start the pool's former cluster at its endpoints again", manual=Manual.REVIEW
+)
 
 
 def external_clusters(observed: Observations) -> Iterator[Finding]:
@@ -27,7 +30,7 @@ def external_clusters(observed: Observations) -> Iterator[Finding]:
     if foreign := [each.endpoint for each in members if each.health is MemberHealth.FOREIGN]:
         message = f"the partitions do not use {', '.join(foreign)}, where another etcd cluster responds"
         has_own_cluster = any(each.health is MemberHealth.HEALTHY for each in members)
-        steps = (_STOP_OTHER_CLUSTER,) if has_own_cluster else (_STOP_OTHER_CLUSTER, _ACCEPT_OTHER_CLUSTER)
+        steps = (_STOP_OTHER_CLUSTER,) if has_own_cluster else (_ACCEPT_OTHER_CLUSTER, _START_OWN_CLUSTER)
         yield Finding(Code.STORE_FORKED, message, observed.node_effect, None, steps)
 
 
@@ -37,7 +40,8 @@ def forked_partitions(observed: Observations) -> Iterator[Finding]:
             f"partition {node} has another history than the other partitions: each side may have "
             "acknowledged writes and revocations that the other lacks"
         )
-        yield Finding(Code.STORE_FORKED, message, Effect.STALE_DATA, node, _steps(observed, node))
+        effect = Effect.STALE_DATA if observed.serving else Effect.ALL_CALLS_FAIL
+        yield Finding(Code.STORE_FORKED, message, effect, node, _steps(observed, node))
 
 
 def _steps(observed: Observations, node: int) -> tuple[Step, ...]:

@@ -415,7 +415,7 @@ def restore_external_store(site, _):
     site.boot(0)
 
     def accept_cluster(steps):
-        assert "nodes/*/partition/store-cluster.json" in steps[-1]["text"]
+        assert "nodes/*/partition/store-cluster.json" in steps[0]["text"]
         site.use("mhsm down")
         for file in site.operator.glob("nodes/*/partition/store-cluster.json"):
             file.unlink()

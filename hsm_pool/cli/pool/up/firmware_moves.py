@@ -13,7 +13,7 @@ from hsm_pool.node.process_control.process_facts import supervisor_process_id
 
 if TYPE_CHECKING:
     from hsm_pool.cli.pool.up.damaged_files import Losses
-    from hsm_pool.node.provisioning.unsupported_firmware import Move
+    from hsm_pool.node.files.unsupported_firmware import Move
 
 REASON = "FIRMWARE_UNSUPPORTED"
 
@@ -25,7 +25,7 @@ def plan(directory: Path, losses: Losses) -> dict[Path, list[Move]]:
         is_patched = any(pool.glob("nodes/*/firmware/active.json"))
         if not is_patched or losses.includes(pool) or supervisor_process_id(pool) is not None:
             continue
-        from hsm_pool.node.provisioning import unsupported_firmware  # slow, and few pools are patched
+        from hsm_pool.node.files import unsupported_firmware  # slow, and few pools are patched
 
         try:
             moves[pool] = unsupported_firmware.plan(pool)

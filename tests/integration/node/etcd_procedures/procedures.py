@@ -7,6 +7,7 @@ import signal
 from contextlib import ExitStack, contextmanager
 from functools import partial
 
+from hsm_pool.cli.common.exit_codes import UNREACHABLE
 from hsm_pool.data_directory import node_settings
 from hsm_pool.node.etcd import store_member
 from tests.support import etcd_by_hand as by_hand
@@ -73,7 +74,7 @@ def node_held_down(site, index):
     directory = f"--data-dir {site.directory(index)}"
     site.run(f"mhsm fault hold kill-node --partition {index} {directory}")
     yield
-    site.run(f"mhsm fault release {directory}")
+    site.run(f"mhsm fault release --timeout 5 {directory}", codes=(0, UNREACHABLE))  # the member stays down
 
 
 def remove_stopped_member(site, nodes):
