@@ -297,6 +297,13 @@ class PartitionSettings:
     """The settings of the Payment HSM; None if it is turned off."""
 
     @property
+    def added_authorities(self) -> tuple[AttestationAuthority, ...]:
+        """The attestation authorities without the built-in one, which is the last."""
+        if self.has_development_issuer:
+            return self.attestation_authorities[:-1]
+        return self.attestation_authorities
+
+    @property
     def has_development_issuer(self) -> bool:
         """Whether Azure SDK clients get their tokens from the pool's built-in development token issuer.
 

@@ -6,7 +6,6 @@ from pathlib import Path
 
 from hsm_pool.data_directory import node_settings
 from hsm_pool.data_directory.pool_files import DirectoryRefused
-from hsm_pool.partition.backup.disk_review import added_authorities
 from hsm_pool.partition.sandbox import node_paths
 
 
@@ -16,7 +15,7 @@ def failures(directory: Path) -> list[str]:
         partition = node_settings.partitions(directory)[0]
     except (OSError, ValueError, DirectoryRefused, IndexError):  # damaged, or an operator's directory
         return []
-    issuers = added_authorities(partition) if partition.has_development_issuer else partition.issuers
+    issuers = partition.added_authorities if partition.has_development_issuer else partition.issuers
     copied = node_paths.find(node_paths.Purpose.COPIED, partition)
     found = []
     for issuer in issuers:

@@ -20,7 +20,6 @@ from hsm_pool.common.azure.firewall import Firewall
 from hsm_pool.common.files.regular_files import read_own_file
 from hsm_pool.common.settings import (
     DISK_REVIEW_FILE,
-    AttestationAuthority,
     PartitionSettings,
     PaymentSettings,
 )
@@ -76,7 +75,7 @@ def access_settings(
         "token issuer": issuer,
         "initial administrators": listed(settings.initial_administrators),
         "attestation authorities": listed(
-            each.issuer + keys_from(each.keys, "") for each in added_authorities(settings)
+            each.issuer + keys_from(each.keys, "") for each in settings.added_authorities
         ),
         "external key manager": settings.external_key_manager or NONE,
         "firmware repository": repository,
@@ -88,13 +87,6 @@ def access_settings(
         "Payment HSM": _payment(settings.payment),
         "test controls": _yes_or_no(settings.testing),
     }
-
-
-def added_authorities(settings: PartitionSettings) -> tuple[AttestationAuthority, ...]:
-    """Omit the built-in attestation authority, which is the last one."""
-    if settings.has_development_issuer:
-        return settings.attestation_authorities[:-1]
-    return settings.attestation_authorities
 
 
 def describe_firewall(firewall: Firewall) -> str:

@@ -152,7 +152,7 @@ def _of_options(settings: PartitionSettings, pool: PoolRecord) -> Protections:
         return Protection(grants=[] if values[name] == off else [values[name]], remedy=remedy)
 
     administrators = [each for each in settings.initial_administrators if each != "client/administrator"]
-    authorities = [each.issuer for each in disk_review.added_authorities(settings)]
+    authorities = [each.issuer for each in settings.added_authorities]
     key_limits = (settings.keys_max, settings.versions_per_key_max)
     has_key_limits = key_limits != (limits.KEYS_MAX, limits.VERSIONS_PER_KEY_MAX)
     found = {

@@ -180,7 +180,7 @@ NOT_RUN = {
     "calls no partition": {
         "mhsm": "setup, down, help, az-setup, openapi, proto export, machines create, ceremony list",
         "mhsm pkcs11": "setup",
-        "mhsm officers": "create, make",
+        "mhsm officers": "create",
         "mhsm security-domain": "plan, restore-blob, check-share",
         "mhsm firmware": "new-repository, build, publish, list, renew, renew-root",
         "mhsm payment": "component create",

@@ -20,6 +20,8 @@ REAL_ANSIBLE_SIGN_IN = {
     "ANSIBLE_AZURE_AUTH_SOURCE": "credential_file",
 }
 
+ISSUED = {"client_id": "client", "client_secret": "secret", "federated_token": "1", "selecting_token": "2"}
+
 
 @pytest.mark.parametrize(
     ("inherited", "vault", "expected"),
@@ -49,8 +51,7 @@ def test_the_inherited_url_selects_the_same_vault(inherited: str, vault: str, ex
 def test_ansible_gets_the_chosen_method_and_no_inherited_identity(
     credential: str, has_az: bool, expected: dict[str, str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    issued = {"client_id": "client", "client_secret": "secret", "federated_token": "token"}
-    monkeypatch.setattr(environment, "principal_credentials", lambda *_: issued)
+    monkeypatch.setattr(environment, "principal_credentials", lambda *_: ISSUED)
     monkeypatch.setattr(environment, "_proxy_and_trust", lambda *_: {})
     if has_az:
         (tmp_path / "az").touch(mode=0o700)
@@ -64,8 +65,7 @@ def test_ansible_gets_the_chosen_method_and_no_inherited_identity(
 
 
 def test_az_sends_no_telemetry_from_any_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    issued = {"client_id": "client", "client_secret": "secret", "federated_token": "token"}
-    monkeypatch.setattr(environment, "principal_credentials", lambda *_: issued)
+    monkeypatch.setattr(environment, "principal_credentials", lambda *_: ISSUED)
     monkeypatch.setattr(environment, "_proxy_and_trust", lambda *_: {})
     gateway = GatewayConnection(**dict.fromkeys((field.name for field in fields(GatewayConnection)), "pool"))
     changes = environment.prepare(Mock(data_directory=str(tmp_path)), gateway, {}, "alice", "all")
@@ -73,8 +73,7 @@ def test_az_sends_no_telemetry_from_any_directory(tmp_path: Path, monkeypatch: p
 
 
 def test_az_uses_bicep_only_if_it_is_on_the_path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    issued = {"client_id": "client", "client_secret": "secret", "federated_token": "token"}
-    monkeypatch.setattr(environment, "principal_credentials", lambda *_: issued)
+    monkeypatch.setattr(environment, "principal_credentials", lambda *_: ISSUED)
     monkeypatch.setattr(environment, "_proxy_and_trust", lambda *_: {})
     gateway = GatewayConnection(**dict.fromkeys((field.name for field in fields(GatewayConnection)), "pool"))
 
@@ -102,8 +101,7 @@ def test_az_uses_bicep_only_if_it_is_on_the_path(tmp_path: Path, monkeypatch: py
     ],
 )
 def test_variables_that_prevent_the_sign_in_are_removed(name, value, has_az, is_kept, tmp_path, monkeypatch):
-    issued = {"client_id": "client", "client_secret": "secret", "federated_token": "token"}
-    monkeypatch.setattr(environment, "principal_credentials", lambda *_: issued)
+    monkeypatch.setattr(environment, "principal_credentials", lambda *_: ISSUED)
     monkeypatch.setattr(environment, "_proxy_and_trust", lambda *_: {})
     if has_az:
         (tmp_path / "az").touch(mode=0o700)
@@ -116,8 +114,7 @@ def test_variables_that_prevent_the_sign_in_are_removed(name, value, has_az, is_
 def test_only_the_most_recently_used_profiles_are_retained(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    issued = {"client_id": "client", "client_secret": "secret", "federated_token": "token"}
-    monkeypatch.setattr(environment, "principal_credentials", lambda *_: issued)
+    monkeypatch.setattr(environment, "principal_credentials", lambda *_: ISSUED)
     monkeypatch.setattr(environment, "_proxy_and_trust", lambda *_: {})
     monkeypatch.setattr("hsm_pool.limits.CLIENT_PROFILES_MAX", 2)
     gateway = GatewayConnection(**dict.fromkeys((field.name for field in fields(GatewayConnection)), "pool"))

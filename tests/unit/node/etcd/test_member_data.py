@@ -43,6 +43,6 @@ def test_only_the_tail_is_read_and_it_is_complete(tmp_path, seed, snapshot, unus
     segment = member_logs.segment_of(tmp_path)
     segment.write_bytes(segment.read_bytes() + bytes(unused_bytes))
 
-    found = [entry.index for entry in member_data._cluster_entries(tmp_path, snapshot)]
+    found = [entry.index for entry in member_data.cluster_entries(tmp_path, snapshot)]
     assert found == list(range(snapshot + 1, ENTRIES + 1))
     assert len(list(member_data._matching_records(segment, snapshot))) < len(found) + 1000

@@ -32,7 +32,7 @@ QUOTA_BYTES = 2**30
 LARGE_BYTES = QUOTA_BYTES - 1
 
 
-class Member(rpc_pb2_grpc.MaintenanceServicer, rpc_pb2_grpc.KVServicer):
+class Member(rpc_pb2_grpc.MaintenanceServicer, rpc_pb2_grpc.KVServicer, rpc_pb2_grpc.ClusterServicer):
     """A member whose database file is too large until it is defragmented.
 
     Unless it is quick, calls fail at once with DEADLINE_EXCEEDED from then until :meth:`finish`.
@@ -50,6 +50,7 @@ class Member(rpc_pb2_grpc.MaintenanceServicer, rpc_pb2_grpc.KVServicer):
         self._server = grpc.server(ThreadPoolExecutor(8))
         rpc_pb2_grpc.add_MaintenanceServicer_to_server(self, self._server)
         rpc_pb2_grpc.add_KVServicer_to_server(self, self._server)
+        rpc_pb2_grpc.add_ClusterServicer_to_server(self, self._server)
         pair = (Path(identity.key_file).read_bytes(), Path(identity.certificate_file).read_bytes())
         port = self._server.add_secure_port("127.0.0.1:0", grpc.ssl_server_credentials([pair]))
         self.endpoint = f"127.0.0.1:{port}"
@@ -64,6 +65,9 @@ class Member(rpc_pb2_grpc.MaintenanceServicer, rpc_pb2_grpc.KVServicer):
             version=self.version,
             errors=self.errors,
         )
+
+    def MemberList(self, _request: Any, _context: Any) -> rpc_pb2.MemberListResponse:  # noqa: N802
+        return rpc_pb2.MemberListResponse()
 
     def Compact(self, _request: Any, _context: Any) -> rpc_pb2.CompactionResponse:  # noqa: N802
         return rpc_pb2.CompactionResponse()
@@ -122,7 +126,8 @@ def upkeep(
     monkeypatch.setattr(store_maintenance, "_DEFRAGMENT_PAUSE_SECONDS", 0.0)
     endpoints = tuple(member.endpoint for member in reversed(members))
     store = replace(pool[0], endpoints=endpoints, quota_bytes=QUOTA_BYTES)
-    with contextlib.closing(EtcdClient(store)) as client:
+    # The members are fakes, so only the maintenance treats them as the pool's own.
+    with contextlib.closing(EtcdClient(replace(store, member_peer_urls=()))) as client:
         yield StoreMaintenance(client, store, cast("Any", None), cast("Any", None))
 
 
