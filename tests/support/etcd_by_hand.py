@@ -84,3 +84,8 @@ def running(member, *flags):
             yield
         finally:
             process.kill()
+
+
+def force_new_cluster(member):
+    with running(member, "--force-new-cluster"):
+        pass

@@ -6,7 +6,7 @@ import itertools
 import random
 import uuid
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import nullcontext
+from contextlib import ExitStack, nullcontext
 from functools import partial
 from typing import NamedTuple
 
@@ -19,6 +19,7 @@ from tests.integration.node.etcd_procedures.procedures import (
     AT_ONE_NODE,
     PROCEDURES,
     member_of,
+    node_held_down,
     others_paused,
 )
 from tests.integration.status import sites
@@ -186,12 +187,17 @@ def test_the_controller_repairs_one_node(parent, procedure, seed):
 @pytest.mark.parametrize("procedure", ["restore", "force-new-cluster"])
 def test_no_split(parent, procedure):
     """Either check prevents the split by itself, so tests/mutants runs this test without each of them."""
-    with sites.prepared(parent, sites.OneMachine, attended=False) as site:
+    with sites.prepared(parent, sites.OneMachine, attended=False) as site, ExitStack() as stack:
         site.start()
         site.create_key("revoked")
-        site.snapshot = site.home / "snapshot.db"
-        by_hand.retry(member_of(site, 0), "snapshot", "save", site.snapshot)
-        PROCEDURES[procedure](site, [2])
-        with others_paused(site, "store_member"):  # partition 2 can then reach only its own node's member
-            errors = at_each_partition(site, disable_key, seconds=10)
+        member = member_of(site, 2)
+        with node_held_down(site, 2):
+            by_hand.retry(member_of(site, 0), "snapshot", "save", site.home / "snapshot.db")
+            # Partition 2 can then reach only its own node's member, which cannot stop the others.
+            stack.enter_context(others_paused(site, "store_member"))
+            if procedure == "restore":
+                by_hand.restore(site.home / "snapshot.db", member, with_cluster_flags=False)
+            else:
+                by_hand.force_new_cluster(member)
+        errors = at_each_partition(site, disable_key, seconds=10)
         assert None not in errors, "a partition has acknowledged a write without two of the pool's members"

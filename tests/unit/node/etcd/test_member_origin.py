@@ -106,8 +106,7 @@ def test_a_member_does_not_start_with_the_result_of_a_procedure(nodes, tmp_path)
     by_hand.copy_store(tmp_path / "intact", member)
     assert nodes.verdict(0) is None
 
-    with by_hand.running(member, "--force-new-cluster"):
-        pass
+    by_hand.force_new_cluster(member)
     assert nodes.verdict(0) is Foreign.ALONE
     with by_hand.running(member, "--snapshot-count=2"):  # as in a pool that has split long ago
         for number in range(10):
