@@ -118,7 +118,7 @@ def release(
         published = _publish(image.build(roots, manifest), repository, keys)
     if created and not as_json:
         echo(f"created the development repository {repository}")
-    _report_published(published, repository, as_json=as_json)
+    _report_published(published, repository, data_dir, as_json=as_json)
 
 
 @contextmanager
@@ -271,7 +271,7 @@ def publish(
     with _exclusive(repository):
         _renew_development_root(repository, keys, data_dir)
         published = _publish(read_bounded(image_file, IMAGE_BYTES_MAX), repository, keys)
-    _report_published(published, repository, as_json=as_json)
+    _report_published(published, repository, data_dir, as_json=as_json)
 
 
 def _publish(content: bytes, repository: Path, keys: Path) -> Published:
@@ -286,9 +286,13 @@ def _publish(content: bytes, repository: Path, keys: Path) -> Published:
     return published
 
 
-def _report_published(published: Published, repository: Path, *, as_json: bool) -> None:
+def _report_published(published: Published, repository: Path, data_dir: Path, *, as_json: bool) -> None:
+    from hsm_pool.node.process_control.process_facts import supervisor_process_id
+
     manifest = published.manifest
     option = given_data_directory()
+    is_stopped = (data_dir / "nodes").is_dir() and supervisor_process_id(data_dir) is None
+    start = f"mhsm up{option}\n" if is_stopped else ""
     report(
         {
             "version": manifest.version,
@@ -298,7 +302,7 @@ def _report_published(published: Published, repository: Path, *, as_json: bool) 
         },
         as_json=as_json,
         text=[f"published version {manifest.version}", *_measurement_lines(published.measurement)],
-        next_steps=f"mhsm-fabric patch {quote(manifest.version)}{option}",
+        next_steps=f"{start}mhsm-fabric patch {quote(manifest.version)}{option}",
     )
 
 
