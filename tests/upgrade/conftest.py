@@ -65,7 +65,9 @@ def created(
         features.append("full")
 
     def create(path: Path) -> None:
-        program_of(kind.release).python(script, str(path), kind.seal, *features)
+        program = program_of(kind.release)
+        # In this checkout's directory, a fork server would import today's code instead of the release's.
+        program.python(script, str(path), kind.seal, *features, directory=program.tree)
 
     with contextlib.ExitStack() as stack:
         if cache := getattr(request.config, "cache", None):

@@ -31,10 +31,6 @@ _LISTS = (
 class Cloud(GatewayClient):
     """The development client. A path is relative to the subscription."""
 
-    def __init__(self, directory: Path) -> None:
-        # Today's mhsm env runs against the release's pool, and 1.0 lacks a token for the other methods.
-        super().__init__(directory, "--credential", "secret")
-
     def ask(self, method: str, path: str, body: Any = None) -> Any:
         """Send a request that must succeed, wait for its long-running operation, and return its JSON."""
         reply = self.call(method, path if path.startswith("https:") else self.subscription + path, body)

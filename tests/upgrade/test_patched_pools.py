@@ -36,6 +36,7 @@ def package(tmp_path_factory):
     """The checkout's wheel, with only the packages that it depends on."""
     package = InstalledPackage(tmp_path_factory.mktemp("plain"), dependencies=tmp_path_factory.mktemp("none"))
     (site,) = package.programs.parent.glob("lib/python*/site-packages")
+    site.chmod(0o755)  # as pip leaves it, so that root can separate the pool's users
     needed = re.findall(r"(?m)^([\w-]+)==", (ROOT / "requirements/run.txt").read_text())
     for distribution in importlib.metadata.distributions():
         if canonicalize_name(distribution.name) in needed:

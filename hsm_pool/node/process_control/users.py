@@ -17,6 +17,7 @@ import pwd
 import subprocess
 import sys
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -99,6 +100,13 @@ def separate(directory: Path, first: int, etcd: str, partitions: Sequence[Partit
         raise NotSeparated(f"the separate users have no permission to access {closed}") from None
     _assign(directory, users, [partition.index for partition in partitions])
     return users
+
+
+def reclaim_controller_files(directory: Path) -> None:
+    """Undo an earlier :func:`separate` for the controller, which cannot read other users' files."""
+    with suppress(OSError):  # only root can do this, and only the first machine has a controller
+        if (directory / "fabric").stat().st_uid != os.geteuid():
+            chown_tree(directory / "fabric", os.geteuid())
 
 
 def recreate_log_directory(node: Path, users: Users | None) -> None:

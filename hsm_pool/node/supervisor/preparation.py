@@ -165,4 +165,5 @@ def _separate_users(
         return users_module.separate(directory, first, binary, partitions), ""
     except NotSeparated as why:
         _log.warning("users are not separated", reason=str(why))
+        users_module.reclaim_controller_files(directory)
         return None, str(why)
