@@ -2,18 +2,12 @@
 
 from __future__ import annotations
 
-import os
-
 import pytest
 
 from tests.integration.status import sites
+from tests.support.kernel import needs_root
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.pool,
-    pytest.mark.full,
-    pytest.mark.skipif(os.geteuid() != 0, reason="only root separates the users"),
-]
+pytestmark = [pytest.mark.slow, pytest.mark.pool, pytest.mark.full, needs_root]
 
 
 def test_the_controller_works_after_the_separation_is_disabled(tmp_path):
