@@ -53,5 +53,5 @@ KNOWN_ANSWERS: Final = {
     "sealed material": "aaaf840a9c410e7df7aaf0b1235899d6",
     "table digest": "02fd487f1806091260733f1ed149c476",
     "formats of the first release": "5194408717921be98ea8b7bf7ee10499",
-    "formats of 1.7.0": "a8271b956a55a84c611cf17870029107",
+    "formats of 1.9.0": "73ff6312c9f30343271bdda08e56cc12",
 }
