@@ -799,8 +799,8 @@ MUTANTS: tuple[Mutant, ...] = (
         "all processes of a pool run as root",
         "G3",
         "hsm_pool/node/process_control/users.py",
-        "    return users\n\n\ndef recreate",
-        '    raise NotSeparated("")\n\n\ndef recreate',
+        "    return users\n\n\ndef reclaim",
+        '    raise NotSeparated("")\n\n\ndef reclaim',
         (
             "tests/integration/partition/test_hardening.py::test_each_user_can_access_only_its_own_files_and_processes",
         ),
