@@ -296,7 +296,7 @@ def run(
         stall_clock = stall_clock.after_round(snapshot, work, time.time_ns() // 1_000_000)
         status_file.update(snapshot, stall_clock.applied_to(work), time.monotonic())
         verdict = repair_rule.assess(snapshot, work) if settings.auto_heals() else None
-        auto_heal_state = verdict.state if verdict else AUTO_HEAL_OFF
+        reported, auto_heal_state = auto_heal_state, verdict.state if verdict else AUTO_HEAL_OFF
         starts_repair = verdict is not None and verdict.start is not None
         if work.goal is not None or starts_repair or new_failures(snapshot, work):
             try:
@@ -311,7 +311,8 @@ def run(
                 )
             except JournalLocked:  # an operator's command, possibly hung, has the lock: retry next round
                 logger.warning("the journal is held")
-        stop.wait(WORK_SECONDS if work.running or starts_repair else POLL_SECONDS)
+        has_news = auto_heal_state != reported  # the partitions learn the state from the next poll
+        stop.wait(WORK_SECONDS if work.running or starts_repair or has_news else POLL_SECONDS)
 
 
 def serve(settings: FabricSettings) -> None:

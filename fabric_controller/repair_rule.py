@@ -1,4 +1,4 @@
-"""Decides whether the controller replaces a node by itself (``--auto-heal``). Does no I/O.
+"""Decides whether the controller replaces a node by itself. Does no I/O.
 
 There is one rule: replace a node whose own data is lost or damaged, or whose partition or etcd member hangs,
 if that node's agent is alive and able to finish, and both other nodes are healthy. The agent finds the cause,

@@ -25,8 +25,8 @@ from fabric_controller.versions import newer_format_error
 FILE_BYTES_MAX: Final = 64 * 1024
 """Maximum size of a settings file. A typical file is about 1 KiB."""
 
-AUTO_HEAL_FILE: Final = "auto-heal"
-"""Automatic healing is on while the data directory has a file of this name."""
+NO_AUTO_HEAL_FILE: Final = "no-auto-heal"
+"""Automatic healing is off while the data directory has a file of this name."""
 
 PARTITIONS_MAX: Final = 16
 """Maximum number of partitions in a pool. A Managed HSM pool has three."""
@@ -73,8 +73,8 @@ class FabricSettings:
         return tuple(partition.index for partition in self.partitions)
 
     def auto_heals(self) -> bool:
-        """Return whether ``mhsm up --auto-heal`` is in effect now, which can change at any time."""
-        return os.path.lexists(f"{self.data_directory}/{AUTO_HEAL_FILE}")
+        """Return whether automatic healing is on now, which ``mhsm up`` can change at any time."""
+        return not os.path.lexists(f"{self.data_directory}/{NO_AUTO_HEAL_FILE}")
 
 
 def _fields(value: Any, names: set[str], where: str) -> dict[str, Any]:

@@ -251,7 +251,8 @@ def pool(tmp_path_factory: pytest.TempPathFactory, officers: list[TestOfficer]) 
 def shared_testing_pool(tmp_path_factory: pytest.TempPathFactory, officers: list[TestOfficer]) -> RunningPool:
     """An active, unattended testing pool named "first", one per module or ``shared_pool`` group."""
     if "testing_pool" not in _shared_pools:
-        directory, options = tmp_path_factory.mktemp("pool") / "data", ("--testing", "--name=first")
+        directory = tmp_path_factory.mktemp("pool") / "data"
+        options = ("--testing", "--name=first", "--auto-heal")
         with _preparing_shared_pool():
             _shared_pools["testing_pool"] = RunningPool(directory, attended=False, options=options)
             _shared_pools["testing_pool"].activate(officers, 2)

@@ -1,4 +1,4 @@
-"""Stores the option ``--auto-heal``, as the presence of an empty file in the controller's directory.
+"""Stores the option ``--no-auto-heal``, as the presence of an empty file in the controller's directory.
 
 The controller looks for the file in each round, so a change needs no restart. The option is not a field of
 fabric.json, because a separately installed controller of an earlier release would reject that file.
@@ -6,20 +6,24 @@ fabric.json, because a separately installed controller of an earlier release wou
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 from typing import Final
 
 from hsm_pool.common.files.atomic_write import remove_durably, write_atomically
 
-FILE: Final = "fabric/auto-heal"
+FILE: Final = "fabric/no-auto-heal"
+EARLIER_FILE: Final = "fabric/auto-heal"
+"""Stored by releases 1.8 and 1.9, whose controllers heal only while it exists."""
 
 
 def is_enabled(directory: Path) -> bool:
-    return (directory / FILE).exists()
+    return not os.path.lexists(directory / FILE)
 
 
 def store(directory: Path, *, enabled: bool) -> None:
     if enabled:
-        write_atomically(directory / FILE, b"")
-    else:
         remove_durably(directory / FILE)
+    else:
+        write_atomically(directory / FILE, b"")
+        remove_durably(directory / EARLIER_FILE)

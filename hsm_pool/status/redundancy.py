@@ -44,6 +44,8 @@ HEALING_STATES: Final = {
     "CONTROLLER_SILENT": f"{_NO_REPAIR} the controller is stopped or hung",
 }
 """The text for each mhsm.enclave.v1.HealingState."""
+_ABOUT_FAILED_NODES: Final = ("POOL_NOT_SERVING", "SEVERAL_NODES", "NO_REPORT", "NOT_CURABLE")
+"""The controller reports these for a few seconds after the nodes have started or recovered."""
 _Reports = Mapping[int, HealthReport]
 """By the index of the reporting partition."""
 
@@ -96,7 +98,9 @@ class Redundancy:
             yield f"failure tolerance: {self.summary}"
             states = (f"{each.index} {each.health.lower().replace('_', ' ')}" for each in self.store_members)
             yield f"etcd members: {', '.join(states)}"
-        if self.auto_heal:
+        if self.failure_tolerance == 1 and self.auto_heal in _ABOUT_FAILED_NODES:
+            yield "automatic healing: on, but the controller has not yet seen that all nodes are healthy"
+        elif self.auto_heal:
             yield f"automatic healing: {HEALING_STATES[self.auto_heal]}"
 
     def to_document(self) -> dict[str, Any]:

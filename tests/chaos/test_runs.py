@@ -97,6 +97,7 @@ PLANS = {
         every_seconds=1,
         rate=100,
         seed=4,
+        auto_heal=False,
     ),
     "auto-heal": Plan(
         ("keys", "writes", "cryptography"),
@@ -105,7 +106,6 @@ PLANS = {
         every_seconds=1,
         rate=100,
         seed=4,
-        auto_heal=True,
     ),
     "power": Plan(
         ("keys", "writes", "cryptography"),

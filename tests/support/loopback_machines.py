@@ -50,7 +50,7 @@ class LoopbackMachines(OperatedMachines):
         self.power_off(*[index for index in ALL if supervisor_process_id(self.directory(index))])
 
     def create(self, *options):
-        for line in creation(*options):
+        for line in creation(self.healing, *options):
             self.run(line)
 
     def boot(self, *indexes):

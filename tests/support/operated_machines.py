@@ -40,6 +40,8 @@ class OperatedMachines(MachineSet):
     """The pool in ``home/hsm``. With ``retries``, a command that cannot reach the pool is retried once."""
 
     up_codes = (0,)
+    healing = "--no-auto-heal"
+    """The option for a new pool. Most tests act as its operator, so the controller must not act first."""
     variables = ("no_grpc_proxy=10.0.0.0/8",)
 
     def __init__(self, home, hosts=None, *, command_seconds=300, retries=False):
@@ -96,7 +98,7 @@ class OperatedMachines(MachineSet):
         until(lambda: self.fabric(line).returncode == 0, 90, lambda: str(self.fabric(line)))
 
     def create(self, *options):
-        for line in creation_commands(self.hosts.addresses, *options):
+        for line in creation_commands(self.hosts.addresses, self.healing, *options):
             self.run(line)
 
     def activate(self):

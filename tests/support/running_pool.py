@@ -265,7 +265,7 @@ class PoolAccess(LocalPool):
 
 
 class RunningPool(PoolAccess):
-    """A pool of real processes."""
+    """A pool of real processes. Its tests repair it themselves, unless ``options`` has --auto-heal."""
 
     def __init__(self, directory: Path, *, attended: bool = True, options: tuple[str, ...] = ()) -> None:
         super().__init__(directory)
@@ -284,7 +284,7 @@ class RunningPool(PoolAccess):
     def up(self) -> dict[str, Any]:
         """Start the pool, creating it on first use."""
         attended = ("--attended",) if self.attended else ()
-        return self.mhsm("up", *attended, *self._options)
+        return self.mhsm("up", "--no-auto-heal", *attended, *self._options)
 
     def down(self) -> None:
         if (self.directory / "connection.json").exists():

@@ -121,7 +121,8 @@ def _describe_local_processes(directory: Path) -> str:
 def kill(partition: int, what: str, signal_name: str, data_dir: Path, as_json: bool) -> None:
     """Send a signal to a partition's processes, for chaos testing. Killed processes are restarted.
 
-    A killed process is back within seconds; "mhsm fault hold" keeps it dead.
+    A killed process is back within seconds; "mhsm fault hold" keeps it dead. A partition or etcd member that
+    you pause counts as a held fault, so the controller does not replace it.
 
     Only processes started by this pool's supervisor and node agents are signaled. Killing the supervisor
     stops all of them until the next "mhsm up".
@@ -147,6 +148,11 @@ def kill(partition: int, what: str, signal_name: str, data_dir: Path, as_json: b
         fail(f"the {what} of partition {partition} is not running", "mhsm status")
     if not sent:
         fail(f"no process of partition {partition} is running", "mhsm status")
+    if signal_name == "STOP" or held_faults.read(directory):
+        from hsm_pool.tools.chaos.faults import signalled  # both are slow to import
+        from hsm_pool.tools.chaos.under_test import PoolUnderTest
+
+        signalled.record(PoolUnderTest(directory), partition, sent, signal.Signals[f"SIG{signal_name}"])
     report(
         {"partition": partition, "signal": signal_name, "process_ids": sent},
         as_json=as_json,

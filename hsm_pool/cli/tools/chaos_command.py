@@ -191,10 +191,10 @@ def _split_names(given: tuple[str, ...]) -> tuple[str, ...]:
     "also check the validity dates of keys.",
 )
 @click.option(
-    "--auto-heal",
-    is_flag=True,
-    help="Turn on automatic healing in the temporary pool. The controller, and not a simulated operator, "
-    "must then replace each lost disk.",
+    "--auto-heal/--no-auto-heal",
+    default=True,
+    help="Let the temporary pool's controller replace each lost disk, which is the default, or have a "
+    "simulated operator do so.",
 )
 @cloud_options.temporary_name_option
 @cloud_options.seed_file_option

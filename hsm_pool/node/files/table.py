@@ -296,7 +296,8 @@ KINDS: Final = (
             *(f"{RECORDS}/*", "token-issuer/blob-accounts/*"),
             # Markers, whose absence is a valid state.
             *("region-*", "link-*", "policy/region-leaving", "token-issuer/backed-up"),
-            *("last-hsm-purge", "audit-view-start", held_faults.FILE, auto_heal.FILE),
+            *("last-hsm-purge", "audit-view-start", held_faults.FILE),
+            *(auto_heal.FILE, auto_heal.EARLIER_FILE),
         ),
     ),
 )

@@ -23,6 +23,7 @@ from hsm_pool.client.connection import SUPERVISOR_LOCK
 from hsm_pool.client.waiting import attempts
 from hsm_pool.common import held_faults, logs
 from hsm_pool.common.files.atomic_write import remove_durably
+from hsm_pool.data_directory import changed_defaults
 from hsm_pool.data_directory.pool_files import DirectoryRefused, record_version
 from hsm_pool.node.files import inventory
 from hsm_pool.node.forking.idle_forks import IdleFork
@@ -55,6 +56,8 @@ class Supervisor:
         self._processes = PoolProcesses(pool, signals, region_stopped=self._must_stop_region())
 
     def start(self, idle_forks: Sequence[IdleFork], *, delay_controller: bool) -> None:
+        if notice := changed_defaults.notice(self._directory):
+            _log.warning("defaults have changed", reason=" ".join(notice))
         record_version(self._directory)
         held_faults.forget_ended(self._directory)
         self._files.update_policy_directory()

@@ -98,7 +98,7 @@ class PoolOnHosts(PoolUnderTest):
 
 @contextmanager
 def pool_on_hosts(
-    root: Path, say: Callable[[str], None], *, adjustable_clock: bool = False, auto_heal: bool = False
+    root: Path, say: Callable[[str], None], *, adjustable_clock: bool = False, auto_heal: bool = True
 ) -> Iterator[PoolOnHosts]:
     """Create three simulated hosts and yield a pool that runs on them.
 
@@ -111,7 +111,7 @@ def pool_on_hosts(
     """
     with Hosts() as hosts, _in_bridge_network(hosts):
         addresses = [part for address in hosts.addresses for part in ("--address", address)]
-        options = ["--auto-heal"] if auto_heal else []
+        options = [] if auto_heal else ["--no-auto-heal"]
         mhsm("machines", "create", *addresses, *options, "--output-dir", str(root))
         machines = MachineSet(root, hosts)
         for index in PARTITIONS:

@@ -72,7 +72,7 @@ class Plan:
         allowed_hosts: Patterns of the other hosts that an isolated program may reach.
         overlap: Whether faults come in pairs. The second begins while the first is active, or while the pool
             recovers from it.
-        auto_heal: Whether a new pool has ``--auto-heal``. In such a pool, no operator replaces a lost disk.
+        auto_heal: Whether the controller of a new pool replaces a lost disk. Otherwise an operator does.
 
     Raises:
         PlanRefused: A name is unknown, a number is out of range, or an option does not apply.
@@ -93,7 +93,7 @@ class Plan:
     isolate: bool = False
     allowed_hosts: tuple[str, ...] = ()
     overlap: bool = False
-    auto_heal: bool = False
+    auto_heal: bool = True
 
     def __post_init__(self) -> None:
         _check_names("workload", self.workloads, WORKLOADS)
@@ -181,7 +181,7 @@ class Plan:
         names += ["--program", self.program] if self.program else []
         names += ["--hosts"] if self.hosts else []
         names += ["--overlap"] if self.overlap else []
-        names += ["--auto-heal"] if self.auto_heal else []
+        names += [] if self.auto_heal else ["--no-auto-heal"]
         names += [*self.pool_options(), *self.program_options()]
         if pool:
             names.append(f"--data-dir={pool}")

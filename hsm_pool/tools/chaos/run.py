@@ -87,8 +87,8 @@ def run(
     plan = plan or Plan()
     if pool and (plan.pool_options() or plan.hosts):
         raise PlanRefused("--name, --seed-file and --hosts need a temporary pool, so omit --data-dir")
-    if pool and plan.auto_heal:
-        raise PlanRefused("--auto-heal needs a temporary pool; for an existing one, run mhsm up --auto-heal")
+    if pool and not plan.auto_heal:
+        raise PlanRefused("--no-auto-heal needs a temporary pool; for an existing one, pass it to mhsm up")
     if pool:
         require_no_held_fault(pool)
     with ExitStack() as stack:
@@ -125,8 +125,8 @@ def _temporary_pool(plan: Plan, say: Say) -> Iterator[PoolUnderTest]:
         options = plan.pool_options()
         if plan.needs_regions or "isolate-partition" in plan.faults:  # a region needs it for the lag
             options.append("--testing")
-        if plan.auto_heal:
-            options.append("--auto-heal")
+        if not plan.auto_heal:
+            options.append("--no-auto-heal")
         try:
             with moved_clock(directory / CLOCK_DIRECTORY), cleanup_process(Path(temporary), data):
                 began = time.monotonic()

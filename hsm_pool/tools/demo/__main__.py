@@ -91,7 +91,7 @@ class Demo(Scenario):
         repository = str(self._directory / "firmware")
         mhsm("firmware", "new-repository", "--output", repository, "--keys-output", str(self._firmware_keys))
         # A testing pool confirms a new image sooner.
-        self._pool.start("--testing", "--auto-heal", "--firmware-repository", repository)
+        self._pool.start("--testing", "--firmware-repository", repository)
         self.say("started an attended pool: three partitions, three store members, the fabric controller")
         domain = Domain.with_new_officers(self._directory)
         self._pool.activate(domain)

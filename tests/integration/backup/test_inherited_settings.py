@@ -103,7 +103,7 @@ def test_each_setting_follows_its_rule(lose, recover, disk, tmp_path):
         "strict": True,
         "strict_except": ("required-fields",),
         "testing": True,
-        "auto_heal": True,
+        "auto_heal": False,
         "first_user_id": limits.FIRST_USER_ID + 100,
         "administrators": ("11111111-2222-3333-4444-555555555555",),
         "traces": settings.TraceSettings("127.0.0.1:4317"),
@@ -128,7 +128,7 @@ def test_each_setting_follows_its_rule(lose, recover, disk, tmp_path):
             assert getattr(new, name) == (
                 value if SETTINGS[name] is Rule.INHERITED else getattr(DEFAULT, name)
             )
-    assert auto_heal.is_enabled(tmp_path / "new")
+    assert not auto_heal.is_enabled(tmp_path / "new")
 
     # The store keeps the protection of deleted keys, and the other options do not affect access.
     without_warning = {"purge_protection", "etcd_binary", "testing", "auto_heal", "traces"}
@@ -304,13 +304,12 @@ def test_a_pool_that_cannot_keep_the_cloud_says_so(lost_cloud, recover, tmp_path
     assert new.pool_id == pool_files.pool_settings(lost_cloud)["pool_id"]
 
 
-def test_a_source_without_the_controllers_directory_says_that_healing_is_off(lose, recover):
-    lost = lose(auto_heal=True)
+def test_a_source_without_the_controllers_directory_gives_a_pool_that_heals(lose, recover):
+    lost = lose(auto_heal=False)
     shutil.rmtree(lost / "fabric")  # as on the second and third machine
     new, review = recover(lost)
-    assert not new.auto_heal
-    assert any("--auto-heal" in exception for exception in review["exceptions"])
-    assert not recover(lost, auto_heal=True)[1]["exceptions"]
+    assert new.auto_heal
+    assert not review["exceptions"]
 
 
 def test_the_last_valid_admission_policy_is_inherited(lose, recover):

@@ -1,4 +1,4 @@
-"""With --auto-heal, the controller replaces a lost or hung node, and nothing else (G1, G5)."""
+"""By default, the controller replaces a lost or hung node, and nothing else (G1, G5)."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ import pytest
 from fabric_controller.controller import read_status_file
 from hsm_pool.client.connection import load_connection
 from hsm_pool.client.pool import Pool
+from hsm_pool.common import held_faults
 from hsm_pool.node.readiness import read_metrics
 from hsm_pool.tools.demo.workload import Workload
 from tests.integration.status import sites
@@ -31,9 +32,8 @@ full_only = pytest.mark.full
 def site(request, tmp_path):
     """An attended pool. With the parameter "ThreeMachines", the operator's directory has no controller."""
     with getattr(sites, getattr(request, "param", "OneMachine"))(tmp_path, attended=True) as site:
+        site.healing = ""
         site.prepare()
-        assert status(site)["auto_heal"] is None
-        site.run(f"mhsm up --auto-heal --data-dir {site.directory(0)}")
         await_healing(site, "READY")
         yield site
 
@@ -139,6 +139,11 @@ def test_a_lost_store_is_replaced_and_the_repair_is_recorded(site):
         read_metrics(entry.metrics_endpoint, 20) for entry in load_connection(site.operator).partitions
     ]
     assert sum('mhsm_automatic_repairs_total{node="1"} 1.0' in text for text in metrics) == 1
+
+    site.use("mhsm kill 0 --what store --signal STOP")
+    await_condition(site, 0, "FAULT_HELD")
+    site.use("mhsm kill 0 --what node --signal CONT")
+    assert not held_faults.read(site.operator)
 
     site.use("mhsm up --no-auto-heal")
     lose_store(site, 2)

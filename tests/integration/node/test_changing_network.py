@@ -70,7 +70,7 @@ def test_a_machine_that_vanishes_is_replaced_at_its_new_address(site):
     """After a power cut, the other machines' connections to the old address get no FIN or RST."""
     site.replace_hosts_file(site.hosts.addresses)
     addresses = " ".join(f"--address h{i}.example" for i in ALL)
-    site.run(f"mhsm machines create --output-dir hsm --auto-heal {addresses}")
+    site.run(f"mhsm machines create --output-dir hsm {addresses}")
     site.run("mhsm officers create --output-dir officers")
     site.run("cp -a hsm/machine-2 identity")
     site.up(*ALL)

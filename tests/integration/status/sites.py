@@ -106,7 +106,7 @@ class OneMachine(ThreeMachines):
 
     def prepare(self):
         self.create()
-        self.up(options=f"--testing {self.options} {'--attended' if self.attended else ''}")
+        self.up(options=f"--testing {self.healing} {self.options} {'--attended' if self.attended else ''}")
         self.activate()
         self.use("mhsm key create first --type EC --curve P-256")
 

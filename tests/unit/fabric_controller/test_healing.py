@@ -21,7 +21,7 @@ from fabric_controller.observe import (
 from fabric_controller.planner import INCARNATIONS_PER_ADMISSION, Act, Done, Halt, StallClock, Withdraw, plan
 from fabric_controller.repair_rule import CURABLE, STABLE_MS, WITHDRAWALS_MAX, Healing
 from fabric_controller.report import auto_heal_document, half_replaced, work_line
-from fabric_controller.settings import AUTO_HEAL_FILE
+from fabric_controller.settings import NO_AUTO_HEAL_FILE
 from fabric_controller.work import Replacement, RollOut, Verb, Work, checkpoint_entry, fold, goal_entry
 from hsm_pool.common.health.node_condition import NodeCondition
 from hsm_pool.data_directory import auto_heal
@@ -119,7 +119,7 @@ def test_the_packages_agree_on_the_enums_and_the_marker():
     assert states - {AUTO_HEAL_OFF} == set(Healing) == set(HEALING_STATES)
     failures = {name.removeprefix("FIRMWARE_FAILURE_") for name in enclave_pb2.FirmwareFailure.keys()}  # noqa: SIM118
     assert failures == {*FirmwareFailure, "UNSPECIFIED", "INVALID_POLICY"}
-    assert f"fabric/{AUTO_HEAL_FILE}" == auto_heal.FILE
+    assert f"fabric/{NO_AUTO_HEAL_FILE}" == auto_heal.FILE
 
 
 def test_a_repair_starts_exactly_if_one_node_is_curable_and_both_others_are_healthy():

@@ -1,5 +1,6 @@
 """The failure tolerance and the problems that mhsm status derives from the partitions' health reports."""
 
+from dataclasses import replace
 from itertools import permutations, product
 
 import pytest
@@ -87,3 +88,11 @@ def test_healing_is_ready_only_if_all_that_hear_the_controller_agree(other, seco
     observed = reports(healing="HEALING_STATE_READY")
     observed |= reports((2,), healing=f"HEALING_STATE_{other}", controller_silent_seconds=seconds)
     assert assess(CONNECTION, rows(), observed).auto_heal == shown
+
+
+@pytest.mark.parametrize("state", ["POOL_NOT_SERVING", "SEVERAL_NODES", "NO_REPORT", "NOT_CURABLE"])
+def test_the_controllers_outdated_reason_does_not_contradict_a_healthy_pool(state):
+    found = assess(CONNECTION, rows(), reports(healing=f"HEALING_STATE_{state}"))
+    assert (found.failure_tolerance, found.auto_heal) == (1, state)
+    assert "has not yet seen that all nodes are healthy" in list(found.lines())[-1]
+    assert "no repair starts" in list(replace(found, failure_tolerance=0).lines())[-1]

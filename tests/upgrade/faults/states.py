@@ -24,7 +24,7 @@ from tests.upgrade.stored_pool import ACTIVATION
 _CREATE = "mhsm key create --type EC --curve P-256"
 _KEYS = (f"{_CREATE} signer", f"{_CREATE} dated --expires 2099-01-01T00:00:00Z")
 _OFFICERS = "mhsm officers create --output-dir officers"
-_OPTIONS = "--testing --payment"
+_OPTIONS = "--testing --payment --no-auto-heal"
 _PROBES = 20
 _PAUSE_SECONDS = 2
 """Longer than the clocks may differ."""

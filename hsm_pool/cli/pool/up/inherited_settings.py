@@ -136,8 +136,6 @@ def _omissions(lost: LostPool, new: NewPool, policy: LostPolicy) -> Iterator[str
     )
     if had_identities and not has_same_cloud:
         yield "the identities, resources and policies of the simulated cloud are not inherited"
-    if lost.auto_heal is None and not new.auto_heal:
-        yield "automatic healing is off, because the source does not show the choice of --auto-heal"
     if lost.pool_file.get("format") == MACHINE_FORMAT:
         yield "the lost machines' addresses are not inherited, nor any DNS name that they shared"
 

@@ -46,7 +46,7 @@ from hsm_pool.client.connection import load_connection
 from hsm_pool.common import effects
 from hsm_pool.common.files.atomic_write import write_atomically
 from hsm_pool.common.health import starting
-from hsm_pool.data_directory import development_client, pool_files
+from hsm_pool.data_directory import changed_defaults, development_client, pool_files
 from hsm_pool.errors import MHSMError
 from hsm_pool.identity import issuer_key_cache
 from hsm_pool.limits import PARTITIONS
@@ -151,6 +151,9 @@ def up(
             stack.enter_context(_in_foreground(directory, start))
         stack.enter_context(start_plan.applied(directory, losses, writes))
         firmware_moves.apply(moves)
+        if not start.joined:
+            for line in changed_defaults.notice(directory):
+                echo(line, err=True)
         damaged_files.warn_of_unusable_files(directory)
         stack.enter_context(_settled_on_failure(directory, start))
         recovery_fields = recover_from.show_review(disk, directory)

@@ -1,4 +1,4 @@
-"""Repairs a lost disk as an operator would, or waits for a pool with ``--auto-heal`` to do so."""
+"""Waits for the controller to repair a lost disk, or acts as the operator if automatic healing is off."""
 
 from __future__ import annotations
 

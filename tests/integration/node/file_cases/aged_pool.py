@@ -66,7 +66,7 @@ class AgedPool(OneMachine):
         options = "" if self._variant == "cloud" else self._write_named_files()
         if with_history:
             options += f" --firmware-repository {self._create_repository()}"
-        self.use(f"mhsm up --activate --auto-heal {options}")
+        self.use(f"mhsm up --activate {options}")
         self.create_key("first")
         if with_history:
             self._patch_and_replace()
