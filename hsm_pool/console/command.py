@@ -7,8 +7,8 @@ import json
 import os
 import signal
 import socket
-import subprocess
 import sys
+from contextlib import nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -20,7 +20,7 @@ from hsm_pool.cli.common.input_files import read_token
 from hsm_pool.cli.common.options import EXISTING_FILE, data_directory_option, json_option
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.common.terminal import echo
-from hsm_pool.common.process import interpreter
+from hsm_pool.console import browser
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp
@@ -121,9 +121,8 @@ def console(
         echo(
             "the console runs until you press Ctrl-C" + ("" if secret else "; the link works once"), err=True
         )
-        if not no_browser:
-            _open_browser(url)
-        _serve(app, listener)
+        with nullcontext() if no_browser else browser.opened(url, is_secret=not secret):
+            _serve(app, listener)
 
 
 def _secret(file: Path | None) -> str:
@@ -133,15 +132,6 @@ def _secret(file: Path | None) -> str:
     if (file or secret) and len(secret) < _SECRET_LENGTH_MIN:
         fail(f"the secret must have at least {_SECRET_LENGTH_MIN} characters", "openssl rand -hex 16", USAGE)
     return secret
-
-
-def _open_browser(url: str) -> None:
-    # Without a display, Python would choose a text browser, which would use up the link unseen.
-    if sys.platform == "linux" and not {"DISPLAY", "WAYLAND_DISPLAY", "BROWSER"} & os.environ.keys():
-        return
-    quiet = subprocess.DEVNULL
-    command = interpreter.module_command("webbrowser", "-t", url)
-    subprocess.Popen(command, stdin=quiet, stdout=quiet, stderr=quiet, start_new_session=True)
 
 
 def _serve(app: ASGIApp, listener: socket.socket) -> None:

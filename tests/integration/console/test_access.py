@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 import requests
 from click.testing import CliRunner
 
-from hsm_pool.console import app, sessions
+from hsm_pool.console import app, browser, sessions
 from hsm_pool.console.clients import Clients
 from hsm_pool.console.command import console as command
 from hsm_pool.console.sessions import Sessions, TooManyFailures
@@ -177,3 +178,17 @@ def test_the_command_rejects_an_unsafe_start(arguments, secret, message, monkeyp
     result = CliRunner().invoke(command, arguments, env={"MHSM_CONSOLE_SECRET": secret})
     assert (result.exit_code, result.stdout) == (2, "")
     assert message in result.stderr
+
+
+def test_the_browser_gets_the_link_in_a_private_file(monkeypatch):
+    started = []
+    monkeypatch.setenv("BROWSER", "any")
+    monkeypatch.setattr("subprocess.Popen", lambda arguments, **_: started.append(arguments))
+    link = "http://127.0.0.1:8800/sign-in?token=one-time"
+    with browser.opened(link, is_secret=True):
+        (arguments,) = started
+        page = Path(arguments[-1].removeprefix("file://"))
+        assert "one-time" not in " ".join(arguments)
+        assert f"url={link}" in page.read_text()
+        assert page.parent.stat().st_mode & 0o077 == 0
+    assert not page.exists()

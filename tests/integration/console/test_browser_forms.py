@@ -8,6 +8,7 @@ import pytest
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from hsm_pool.console.browser import opened as open_console
 from hsm_pool.console.clients import Clients
 from tests.integration.console import sample_data, served
 from tests.integration.console.chromium import chromium, new_page, serious_findings
@@ -33,6 +34,18 @@ def page(pool):
         opened.goto(link)
         yield opened
     assert [error for error in errors if "responded with a status" not in error] == []
+
+
+def test_the_private_file_signs_a_browser_in(pool, page, monkeypatch):
+    started = []
+    monkeypatch.setenv("BROWSER", "any")
+    monkeypatch.setattr("subprocess.Popen", lambda arguments, **_: started.append(arguments))
+    with served.in_thread(Clients(pool.directory)) as link, open_console(link, is_secret=True):
+        stranger = new_page(page.context.browser, [])
+        with stranger.expect_response(urljoin(link, "/")) as overview:
+            stranger.goto(started[0][-1])
+        assert overview.value.status == 200
+        stranger.close()
 
 
 def submit(page, button: str) -> None:
