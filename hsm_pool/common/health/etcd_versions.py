@@ -24,33 +24,15 @@ class Fault:
     last: Version
     what: str
     fixed_in: str
-    refused: bool = False
-    """Whether this version is rejected, because killing any member can trigger the bug. If the bug can be
-    avoided, the version only causes a warning.
-    """
-    defragmenting: bool = False
-    """Whether defragmentation triggers the bug. If so, defragmentation is disabled."""
 
 
 FAULTS = (
     # Documentation/postmortems/v3.5-data-inconsistency.md
-    Fault((3, 5, 0), (3, 5, 2), "loses data when it is killed", "3.5.6", refused=True),
+    Fault((3, 5, 0), (3, 5, 2), "loses data when it is killed", "3.5.6"),
     # etcd pull request 14733, in 3.5.6
-    Fault(
-        (3, 5, 3),
-        (3, 5, 5),
-        "may lose data when it is killed while it defragments",
-        "3.5.6",
-        defragmenting=True,
-    ),
+    Fault((3, 5, 3), (3, 5, 5), "may lose data when it is killed while it defragments", "3.5.6"),
     # etcd pull requests 11613, in 3.4.4, and 11888, in 3.4.8; 3.4.22 is the minimum recommended version
-    Fault(
-        (3, 4, 0),
-        (3, 4, 7),
-        "may corrupt its data when it is killed or defragments",
-        "3.4.22",
-        defragmenting=True,
-    ),
+    Fault((3, 4, 0), (3, 4, 7), "may corrupt its data when it is killed or defragments", "3.4.22"),
 )
 
 
@@ -69,14 +51,14 @@ def fault(version: Version | None) -> Fault | None:
 
 
 def describe(text: str) -> str:
-    """Return the line that commands print for the running version. It warns only of data loss."""
-    if known := data_loss_warning(parse(text)):
+    """Return the line that commands print for a running version, which may be an external cluster's."""
+    if known := data_loss(parse(text)):
         return f"store: etcd {text} ({known})"
     return f"store: etcd {text}"
 
 
-def data_loss_warning(version: Version | None) -> str:
-    """Return the warning for a version that may lose data, or else ""."""
+def data_loss(version: Version | None) -> str:
+    """Return why a version that may lose data is rejected, or else ""."""
     known = fault(version)
     if not version or not known:
         return ""
@@ -84,9 +66,7 @@ def data_loss_warning(version: Version | None) -> str:
 
 
 def warning(version: Version) -> str:
-    """Return the warning of ``mhsm setup``, which also reports the end of upstream support, or else ""."""
-    if fault(version):
-        return data_loss_warning(version)
+    """Return the warning of ``mhsm setup`` that upstream support has ended, or else ""."""
     if version[:2] > (3, 6) or version >= _SUPPORTED_FROM.get(version[1], (3, 99, 0)):
         return ""
     return f"etcd {'.'.join(map(str, version))} is no longer supported upstream; it is fine for a simulation"

@@ -99,9 +99,8 @@ def usable_version(binary: str, timeout_seconds: float = 10.0) -> Version:
     if version is None:
         raise EtcdUnusable(f"{binary} is not etcd: its --version output contains no etcd version")
     text = ".".join(map(str, version))
-    fault = etcd_versions.fault(version)
-    if fault and fault.refused:
-        raise EtcdUnusable(f"etcd {text} {fault.what}: use another version")
+    if problem := etcd_versions.data_loss(version):
+        raise EtcdUnusable(problem)
     if version < etcd_versions.OLDEST:
         raise EtcdUnusable(f"etcd {text} is too old: 3.4 or newer is needed")
     return version

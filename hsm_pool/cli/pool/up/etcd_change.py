@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import closing
 from pathlib import Path
 from typing import NamedTuple, NoReturn
@@ -14,7 +14,7 @@ from hsm_pool.cli.common.terminal import echo, warn
 from hsm_pool.client.command_failures import ETCD_UNUSABLE
 from hsm_pool.common.health import etcd_versions
 from hsm_pool.common.health.etcd_versions import Version
-from hsm_pool.common.settings import StoreMemberSettings
+from hsm_pool.common.settings import Identity, StoreMemberSettings
 from hsm_pool.data_directory import node_settings
 from hsm_pool.data_directory.pool_files import node_directory
 from hsm_pool.limits import PARTITIONS
@@ -142,7 +142,7 @@ def _check_other_machines(member: StoreMemberSettings, version: Version) -> list
     """Return the versions of the members that respond. Exit if this one cannot join them."""
     servers = []
     for url in store_member.other_peer_urls(member):
-        server, cluster = _peer_versions(member, url)
+        server, cluster = _peer_versions(member.peer_identity, url)
         if server is None:
             continue
         problem = f"etcd {text(version)} cannot join the member at {url}, which runs etcd {text(server)}"
@@ -171,12 +171,19 @@ def _check_other_machines(member: StoreMemberSettings, version: Version) -> list
     return servers
 
 
-def _peer_versions(member: StoreMemberSettings, url: str) -> tuple[Version | None, Version | None]:
-    """Return another member's server and cluster versions. Each is None if it is not known."""
-    import ssl  # slow, and only a pool on three machines needs them
+def check_external(identity: Identity, endpoints: Sequence[str]) -> None:
+    """Exit if a member of an external cluster responds, and has a version that may lose data."""
+    for endpoint in endpoints:
+        server, _ = _peer_versions(identity, f"https://{endpoint}")
+        if problem := etcd_versions.data_loss(server):
+            fail(f"{endpoint}: {problem}", "upgrade that member\nmhsm help etcd", reason=ETCD_UNUSABLE)
+
+
+def _peer_versions(identity: Identity, url: str) -> tuple[Version | None, Version | None]:
+    """Return a running member's server and cluster versions. Each is None if it is not known."""
+    import ssl  # slow, and most pools do not need them
     from http.client import HTTPException, HTTPSConnection
 
-    identity = member.peer_identity
     try:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.load_verify_locations(identity.ca_file)

@@ -18,7 +18,6 @@ from __future__ import annotations
 
 import structlog
 
-from hsm_pool.common.health import etcd_versions
 from hsm_pool.common.settings import StoreSettings
 from hsm_pool.partition.core.cluster.store_space import StoreRoom
 from hsm_pool.partition.deadline import boot_time
@@ -182,10 +181,6 @@ class StoreMaintenance(PeriodicJob):
             return False
         self._defragmented_at[number] = boot_time()
         self._defragmented_revision[number] = self._compacted_revision
-        fault = etcd_versions.fault(etcd_versions.parse(status.version))
-        if fault and fault.defragmenting:
-            _log.error("skipped defragmenting a store member", version=status.version, cause=fault.what)
-            return False
         return True
 
     def _allows_defragmentation(self, other: int, status: MemberStatus) -> bool:

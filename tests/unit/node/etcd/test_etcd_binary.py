@@ -39,9 +39,9 @@ def printing(version: str) -> str:
     return f'[ "$*" = --version ] || exit 2\nprintf "{printed}"'
 
 
-@pytest.mark.parametrize("version", ["3.5.0", "3.5.1", "3.5.2", "3.5.0-rc.1"])
+@pytest.mark.parametrize("version", ["3.4.0", "3.4.7", "3.5.0-rc.1", *(f"3.5.{patch}" for patch in range(6))])
 def test_versions_that_lose_data_are_refused(script: Script, version: str) -> None:
-    with pytest.raises(EtcdUnusable, match=rf"{version[:5]} loses data"):
+    with pytest.raises(EtcdUnusable, match=rf"{version[:5]} .*data.*: use 3.(4.22|5.6) or newer"):
         check_version(script(printing(version)))
 
 
@@ -52,25 +52,6 @@ def test_unsupported_versions_get_a_warning(script: Script, version: str) -> Non
     assert found == version
     assert version in warning
     assert "no longer supported" in warning
-
-
-@pytest.mark.parametrize(
-    ("version", "cause", "fixed_in"),
-    [
-        ("3.5.3", "killed while it defragments", "3.5.6"),
-        ("3.5.5", "killed while it defragments", "3.5.6"),
-        ("3.4.0", "killed or defragments", "3.4.22"),
-        ("3.4.7", "killed or defragments", "3.4.22"),
-    ],
-)
-def test_versions_that_may_lose_data_are_never_called_fine(
-    script: Script, version: str, cause: str, fixed_in: str
-) -> None:
-    found, warning = check_version(script(printing(version)))
-    assert found == version
-    assert cause in warning
-    assert f"use {fixed_in} or newer" in warning
-    assert "fine" not in warning
 
 
 @pytest.mark.parametrize("version", ["3.5.28", "3.5.101", "3.6.9", "3.6.10", "3.7.0"])

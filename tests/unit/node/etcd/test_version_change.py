@@ -6,6 +6,7 @@ import contextlib
 import shutil
 import subprocess
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
@@ -43,7 +44,7 @@ def serves(pool, binary, how=""):
     log = pool.parent / "etcd.log"
 
     def is_ready():
-        server, cluster = etcd_change._peer_versions(member, member.peer_url)
+        server, cluster = etcd_change._peer_versions(member.peer_identity, member.peer_url)
         return cluster and server[:2] == cluster[:2] and SERVES in log.read_text()
 
     with log.open("w") as output, subprocess.Popen(command, stderr=output) as process:
@@ -183,7 +184,7 @@ def test_the_record_keeps_the_newest_release_and_replaces_damage(tmp_path):
 def test_a_rolling_upgrade_from_an_old_patch_release_warns(running, required, monkeypatch, capsys):
     monkeypatch.setattr(etcd_change.store_member, "other_peer_urls", lambda _: ["https://127.0.0.1:1"])
     monkeypatch.setattr(etcd_change, "_peer_versions", lambda *_: (running, running))
-    etcd_change._check_other_machines(None, (3, running[1] + 1, 0))
+    etcd_change._check_other_machines(SimpleNamespace(peer_identity=None), (3, running[1] + 1, 0))
     warning = capsys.readouterr().err
     assert required in warning
     assert bool(warning) == bool(required)

@@ -181,16 +181,6 @@ def test_a_member_is_not_defragmented_while_another_one_is_down(
     assert second.ended.is_set()
 
 
-@pytest.mark.parametrize("version", ["3.4.7", "3.5.3", "3.5.5"])
-def test_etcd_versions_with_data_loss_bugs_are_never_defragmented(
-    upkeep: StoreMaintenance, members: list[Member], version: str
-) -> None:
-    for member in members:
-        member.version, member.quick = version, True
-    upkeep._make_room()
-    assert not any(member.begun.is_set() for member in members)
-
-
 def test_a_corrupt_store_is_left_as_it_is(upkeep: StoreMaintenance, members: list[Member]) -> None:
     """It is not compacted, defragmented or disarmed: it is evidence, and an operator must decide."""
     upkeep._replica = cast("Any", SimpleNamespace(lease=SimpleNamespace(stopped=False)))
