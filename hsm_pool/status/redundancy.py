@@ -94,10 +94,11 @@ class Redundancy:
     """The partitions whose history differs from the others'."""
 
     def lines(self) -> Iterator[str]:
-        if self.summary:
-            yield f"failure tolerance: {self.summary}"
-            states = (f"{each.index} {each.health.lower().replace('_', ' ')}" for each in self.store_members)
-            yield f"etcd members: {', '.join(states)}"
+        if not self.summary:
+            return
+        yield f"failure tolerance: {self.summary}"
+        states = (f"{each.index} {each.health.lower().replace('_', ' ')}" for each in self.store_members)
+        yield f"etcd members: {', '.join(states)}"
         if self.failure_tolerance == 1 and self.auto_heal in _ABOUT_FAILED_NODES:
             yield "automatic healing: on, but the controller has not yet seen that all nodes are healthy"
         elif self.auto_heal:

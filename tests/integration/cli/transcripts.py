@@ -179,6 +179,7 @@ class Scenario:
         self._environment = {
             **inherited,
             "PATH": f"{programs}:{os.environ['PATH']}",
+            "MHSM_AUTO_HEAL": "false",  # its state in the status depends on the timing
             "PROJECT": str(ROOT),
             "XDG_STATE_HOME": str(self.here / "state"),
             "PYTHONDONTWRITEBYTECODE": "1",

@@ -151,9 +151,7 @@ def up(
             stack.enter_context(_in_foreground(directory, start))
         stack.enter_context(start_plan.applied(directory, losses, writes))
         firmware_moves.apply(moves)
-        if not start.joined:
-            for line in changed_defaults.notice(directory):
-                echo(line, err=True)
+        _announce_changed_defaults(directory, start)
         damaged_files.warn_of_unusable_files(directory)
         stack.enter_context(_settled_on_failure(directory, start))
         recovery_fields = recover_from.show_review(disk, directory)
@@ -188,6 +186,11 @@ def up(
         from hsm_pool.cli.pool.up import up_report
 
         up_report.report_started(directory, states, start, recovery_fields, created=created, as_json=as_json)
+
+
+def _announce_changed_defaults(directory: Path, start: pool_start.PoolStart) -> None:
+    if not start.joined and (lines := changed_defaults.notice(directory)):
+        echo(*lines, err=True)
 
 
 @contextmanager
