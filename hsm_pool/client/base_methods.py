@@ -202,7 +202,7 @@ class AsyncBaseMethods:
         partition: int | None = None,
         *,
         expires_in: testing_calls.Duration | None = None,
-        all_new_officers: bool = False,
+        all_new_officers: bool = True,
     ) -> security_domain_pb2.Ceremony:
         """Start a ceremony that splits the security domain's secret among a new set of officers.
 
@@ -211,7 +211,8 @@ class AsyncBaseMethods:
             required: The quorum: the number of officers needed to open the security domain, at least 2.
             partition: The index of the partition. By default, :meth:`choose_partition` selects it.
             expires_in: The attempt's lifetime, such as "3d": an hour by default, and at most 7 days.
-            all_new_officers: Whether to wait for a share from every new officer, instead of a quorum.
+            all_new_officers: Whether to wait for a share from every new officer. If false, a quorum is
+                enough, and the other officers' keys are not tested.
         """
         seconds = ceremony_options.lifetime_seconds(expires_in)
         call = calls.rotate_shares(certificates_der, required, seconds, all_new_officers=all_new_officers)

@@ -104,7 +104,7 @@ class Participants:
             case "rotate-shares":
                 return Script(
                     lambda client: client.rotate_shares(new_certificates, 2, PARTITION),
-                    [*quorum, *self.shares(new[1:])],
+                    [*quorum, *self.shares(new)],
                     new,
                 )
             case "new-generation":

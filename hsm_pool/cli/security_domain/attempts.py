@@ -201,8 +201,8 @@ def restart_hint(attempt: Attempt) -> str:
         command = f"upload --security-domain {quote(DOMAIN_FILE)} --attempt-output NEW-ATTEMPT.json"
     elif attempt.purpose == submission.RECOVERY and attempt.partition:  # it may have the newest data
         command += f" --partition {attempt.partition}"
-    if attempt.all_new_officers:
-        command += " --all-new-officers"
+    if attempt.purpose == submission.SHARE_ROTATION and not attempt.all_new_officers:
+        command += " --quorum-of-new-officers"
     if attempt.lifetime_seconds > CEREMONY_SECONDS:
         command += f" --expires-in {quote(durations.format_ms(1000 * attempt.lifetime_seconds))}"
     hints = ["unless the ceremony completed, the administrator starts it again; --expires-in allows up to 7d"]

@@ -309,9 +309,10 @@ def verify(partition: int | None, output: Path, expires_in: str | None, common: 
 @_required
 @_attempt_output_option("--output")
 @click.option(
-    "--all-new-officers",
-    is_flag=True,
-    help="Wait for a share from every new officer instead of a quorum, so that every key is tested.",
+    "--all-new-officers/--quorum-of-new-officers",
+    default=True,
+    help="Wait for a share from every new officer, which is the default, or only from a quorum of them, "
+    "which leaves the other keys untested.",
 )
 @expires_in_option
 @ceremony_partition_option
@@ -327,7 +328,7 @@ def rotate_shares(
 ) -> None:
     """Start a ceremony that splits the existing security domain secret among new officers.
 
-    The change takes effect after a quorum of the old officers, and then a quorum of the new ones, have
+    The change takes effect after a quorum of the old officers, and then all new officers, have
     submitted their shares. The old shares are not revoked: a quorum of the old officers can still recover the
     secret from an old security-domain file.
     """

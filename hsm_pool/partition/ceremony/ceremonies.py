@@ -10,7 +10,7 @@ result.
     init_recovery   quorum ──► a locked pool serves again, or a new pool joins the lost pool's domain,
                                with the content of its disk if the new pool has a copy of one
     verify          quorum ──► nothing changes
-    rotate_shares   quorum ──► new file ──► quorum of the new officers ──► the file is replaced
+    rotate_shares   quorum ──► new file ──► all new officers ──► the file is replaced
     new_generation  every new officer proves their share ──► new secret and key-encryption key
 
 "Quorum" means that the required number of officers submit their shares (guarantee G4). A ceremony exists only

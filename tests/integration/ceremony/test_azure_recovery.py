@@ -137,7 +137,9 @@ def test_a_share_rotation_creates_a_new_azure_file(
     pool = make_pool(attended=True)
     old_file, new = activate(pool, officers), make_officers(3)
     with pool.client("administrator") as client:
-        begun = client.rotate_shares([officer.certificate_der for officer in new], 2, 0)
+        begun = client.rotate_shares(
+            [officer.certificate_der for officer in new], 2, 0, all_new_officers=False
+        )
         for officer in officers[:2]:
             middle = client.submit_share(0, begun.attempt_id, pool.submission(officer, begun))
         for officer in new[:2]:
@@ -257,7 +259,9 @@ def test_officers_submit_shares_of_azures_format_one_by_one(
 
     new = make_officers(3)
     with pool.client("administrator") as client:
-        begun = client.rotate_shares([officer.certificate_der for officer in new], 2, 1)
+        begun = client.rotate_shares(
+            [officer.certificate_der for officer in new], 2, 1, all_new_officers=False
+        )
         detail = submission.officers_digest(begun.new_officers, 2)
         parsed = document.parse(azure.read_bytes())
         agreed = (begun.attempt_id, begun.exchange_public_key, submission.SHARE_ROTATION, detail)

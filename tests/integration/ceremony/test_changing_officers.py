@@ -36,7 +36,7 @@ def test_only_the_latest_officers_hold_shares(make_api_pool, officers, other_off
 
         with pytest.raises(AlreadyActivated):
             client.download_security_domain(certificates, 2)
-        assert submit(client.rotate_shares(certificates, 2, 0), [*other_officers[:2], *officers[:2]]).complete
+        assert submit(client.rotate_shares(certificates, 2, 0), [*other_officers[:2], *officers]).complete
         verification = client.verify_security_domain(0)
         with pytest.raises(InvalidShare, match="no share for this key"):
             submit(verification, other_officers)

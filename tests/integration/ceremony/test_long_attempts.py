@@ -96,7 +96,7 @@ def test_an_invalid_lifetime_starts_nothing(pool):
 
 @pytest.mark.parametrize("everyone", [False, True])
 def test_every_new_officer_is_tested_or_named(active, officers, everyone):
-    run(active, f"rotate-shares {OFFICERS} --output attempt" + " --all-new-officers" * everyone)
+    run(active, f"rotate-shares {OFFICERS} --output attempt" + " --quorum-of-new-officers" * (not everyone))
     share(active, 0)
     share(active, 1)
     run(active, "fetch-file --output new")
@@ -111,6 +111,13 @@ def test_every_new_officer_is_tested_or_named(active, officers, everyone):
     assert (f"not tested with the new file: officer {third}" in last.stderr) != everyone
 
 
+def test_a_request_without_the_field_waits_for_every_new_officer(active, officers):
+    call = calls.rotate_shares([officer.certificate_der for officer in officers], 2)
+    call.request.ClearField("all_new_officers")
+    with active.client("administrator") as client:
+        assert client.call(call, 0).all_new_officers
+
+
 def test_an_option_that_older_firmware_ignores_is_an_error(active, officers, monkeypatch):
     message = SecurityDomainService._message
 
@@ -123,11 +130,11 @@ def test_an_option_that_older_firmware_ignores_is_an_error(active, officers, mon
     monkeypatch.setattr(SecurityDomainService, "_message", without_new_fields)
     certificates = [officer.certificate_der for officer in officers]
     with active.client("administrator") as client:
-        for option in ({"expires_in": "2d"}, {"expires_in": "5m"}, {"all_new_officers": True}):
+        for option in (*({"expires_in": each, "all_new_officers": False} for each in ("2d", "5m")), {}):
             with pytest.raises(VersionsDiffer, match="was cancelled"):
                 client.rotate_shares(certificates, 2, 0, **option)
             assert client.get_ceremony(0) is None
-        assert client.rotate_shares(certificates, 2, 0).attempt_id
+        assert client.rotate_shares(certificates, 2, 0, all_new_officers=False).attempt_id
 
 
 @pytest.mark.full
@@ -145,11 +152,14 @@ def test_a_late_officer_is_told_that_the_attempt_expired(active):
 
 
 def test_a_restart_is_distinguished_from_a_patch(active, monkeypatch):
-    run(active, f"rotate-shares {OFFICERS} --output attempt --expires-in 3d --all-new-officers --partition 0")
+    run(
+        active,
+        f"rotate-shares {OFFICERS} --output attempt --expires-in 3d --quorum-of-new-officers --partition 0",
+    )
     run(active, "cancel --attempt attempt")
     error = share(active, code=1).stderr
     assert "cancelled" in error
-    assert "--all-new-officers --expires-in 3d" in error
+    assert "--quorum-of-new-officers --expires-in 3d" in error
     active.servers[0].partition.attester._boot_count += 1
     assert "partition 0 restarted" in share(active, code=1).stderr
     # The officer now trusts only the new code, and therefore rejects the attempt's evidence.

@@ -226,7 +226,9 @@ def test_a_restore_blob_unlock_survives_a_kill_at_every_step(
     pool.activate(officers, 2)
     workspace = Workspace(tmp_path, pool, officers)
     with pool.client("administrator") as client:
-        begun = client.rotate_shares([officer.certificate_der for officer in officers], 2, 0)
+        begun = client.rotate_shares(
+            [officer.certificate_der for officer in officers], 2, 0, all_new_officers=False
+        )
         for officer in officers[:2]:
             middle = client.submit_share(0, begun.attempt_id, pool.submission(officer, begun))
         (tmp_path / "azure").write_bytes(middle.azure_security_domain_file)

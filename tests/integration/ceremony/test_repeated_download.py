@@ -71,7 +71,7 @@ def test_a_download_follows_a_change_of_officers(make_api_pool, officers, other_
     with pool.client("administrator", partition=0) as client:
         submit(pool, client, client.download_security_domain(certificates(officers), 2, request_id), officers)
         rotation = client.rotate_shares(certificates(other_officers), 2)
-        rotated = submit(pool, client, rotation, [*officers[:2], *other_officers[:2]])
+        rotated = submit(pool, client, rotation, [*officers[:2], *other_officers])
         for retried in (request_id, None):
             with pytest.raises(AlreadyActivated, match="other officers"):
                 client.download_security_domain(certificates(officers), 2, retried)
@@ -103,7 +103,9 @@ def test_a_recovered_pool_says_how_to_get_azures_format(api_pool, make_api_pool,
         assert [path.read_bytes() for path in tmp_path.glob("*.json")] == [file]
         error = rest.call("POST", DOWNLOAD, download_body(officers, 2)).value["error"]
         assert "rotate-shares" in error["message"]
-        rotated = submit(pool, client, client.rotate_shares(certificates(officers), 2), officers[:2] * 2)
+        rotated = submit(
+            pool, client, client.rotate_shares(certificates(officers), 2), [*officers[:2], *officers]
+        )
     again = rest.call("POST", DOWNLOAD, download_body(officers, 2))
     assert again.value["value"] == rotated.azure_security_domain_file.decode()
 

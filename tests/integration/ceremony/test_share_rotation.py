@@ -89,7 +89,9 @@ def test_new_shares_unlock_after_a_rotation_and_old_ones_do_not(
         user.create_key("kept", **EC)
     old_file, new = pool.file, [*other_officers, *make_officers(1)]
     with pool.client("administrator") as client:
-        begun = client.rotate_shares([officer.certificate_der for officer in new], 3, 2)
+        begun = client.rotate_shares(
+            [officer.certificate_der for officer in new], 3, 2, all_new_officers=False
+        )
         middle = submit(client, pool, begun, officers[1:])
         assert not middle.complete
         assert middle.security_domain_file != old_file
@@ -129,7 +131,9 @@ def test_a_rolled_back_header_is_detected(
         old = store.dump()["header"]
     new = make_officers(3)
     with pool.client("administrator") as client:
-        begun = client.rotate_shares([officer.certificate_der for officer in new], 2, 0)
+        begun = client.rotate_shares(
+            [officer.certificate_der for officer in new], 2, 0, all_new_officers=False
+        )
         middle = submit(client, pool, begun, officers[:2])
         assert submit(client, pool, middle, new[:2]).complete
     with StoreAccess(pool.connection) as store:
@@ -182,7 +186,9 @@ def test_only_one_of_two_concurrent_share_rotations_succeeds(
     with pool.client("administrator") as client:
         middles = []
         for index, new in enumerate(sets):
-            begun = client.rotate_shares([officer.certificate_der for officer in new], 2, index)
+            begun = client.rotate_shares(
+                [officer.certificate_der for officer in new], 2, index, all_new_officers=False
+            )
             middles.append(submit(client, pool, begun, officers[:2]))
         assert submit(client, pool, middles[0], sets[0][:2]).complete
         with pytest.raises(CeremonyState):

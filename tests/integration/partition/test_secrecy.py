@@ -109,7 +109,9 @@ def prove_and_rotate(pool: RunningPool, officers: list[TestOfficer]) -> None:
         for officer in officers[:2]:
             proved = client.submit_share(2, begun.attempt_id, pool.submission(officer, begun))
         assert proved.complete
-        begun = client.rotate_shares([officer.certificate_der for officer in officers], 2, 1)
+        begun = client.rotate_shares(
+            [officer.certificate_der for officer in officers], 2, 1, all_new_officers=False
+        )
         for officer in officers[1:]:
             after = client.submit_share(1, begun.attempt_id, pool.submission(officer, begun))
         for officer in officers[:2]:

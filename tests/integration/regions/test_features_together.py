@@ -75,7 +75,8 @@ def test_keys_and_roles_survive_each_operation(make_pool, tmp_path):
 
     mhsm("officers", "create", "--output-dir", "new", cwd=tmp_path)
     certificates = " ".join(f"new/officer-{number}.crt" for number in (1, 2, 3))
-    run(f"security-domain rotate-shares --required 2 --output change.json --officer {certificates}")
+    options = "--quorum-of-new-officers --required 2 --output change.json"
+    run(f"security-domain rotate-shares {options} --officer {certificates}")
     submit_shares("change.json", primary.directory / "own-officers")
     run("security-domain fetch-file --output new/security-domain.json")
     submit_shares("change.json", "new")

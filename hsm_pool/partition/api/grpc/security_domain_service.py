@@ -49,7 +49,7 @@ class SecurityDomainService:
             request.officer_certificates_der,
             request.required,
             request.lifetime_seconds,
-            all_new_officers=request.all_new_officers,
+            all_new_officers=request.all_new_officers or not request.HasField("all_new_officers"),
         )
         return security_domain_pb2.RotateSharesResponse(ceremony=self._message(ceremony))
 

@@ -1,6 +1,5 @@
 # Two old officers approve three new officers with a quorum of two; old officers may be among the new.
-# The new file takes effect with the second new share, so the third new officer proves theirs in a
-# separate ceremony, together with the first. For other numbers, copy this file.
+# For other numbers, copy this file.
 title: Change of officers, by two of the old ones
 purpose: >-
   Splits the same secret among three new officers. This does not revoke the old shares: two old
@@ -19,8 +18,7 @@ parameters:
   - {name: new_officer_3_key, prompt: Key file of new officer 3, kind: path, default: new/officer-3.key}
   - {name: old_security_domain, prompt: Current security-domain file, kind: path, default: security-domain.json}
   - {name: new_security_domain, prompt: Security-domain file to write, kind: path, default: new-security-domain.json}
-  - {name: attempt, prompt: First attempt file to write, kind: path, default: officer-change-attempt.json}
-  - {name: second_attempt, prompt: Second attempt file to write, kind: path, default: officer-change-attempt-2.json}
+  - {name: attempt, prompt: Attempt file to write, kind: path, default: officer-change-attempt.json}
 steps:
   - actor: witness
     action: >-
@@ -70,32 +68,20 @@ steps:
     action: Proves that their key decrypts their new share.
     command: [mhsm, security-domain, submit-share, --attempt, "{attempt}", --security-domain, "{new_security_domain}", --officer-key, "{new_officer_1_key}", --data-dir, "{data_directory}"]
     inputs: ["{new_security_domain}", "{attempt}"]
-    expected_output: 1 of 2 shares
+    expected_output: 1 of 3 shares
     expected: The share is accepted.
   - actor: new officer 2
     action: Proves that their key decrypts their new share.
     command: [mhsm, security-domain, submit-share, --attempt, "{attempt}", --security-domain, "{new_security_domain}", --officer-key, "{new_officer_2_key}", --data-dir, "{data_directory}"]
     inputs: ["{new_security_domain}", "{attempt}"]
-    expected_output: the new file is in force
-    expected: The share is accepted; the new file has taken effect.
-  - actor: operator
-    action: Begins a proof of quorum for the officer who has not yet proved their share.
-    command: [mhsm, security-domain, verify, --output, "{second_attempt}", --data-dir, "{data_directory}"]
-    outputs: ["{second_attempt}"]
-    expected_output: waits for 2 shares
-    expected: The pool waits for two shares; the witness records the fingerprint words of the exchange key.
+    expected_output: 2 of 3 shares
+    expected: The share is accepted.
   - actor: new officer 3
     action: Proves that their key decrypts their new share.
-    command: [mhsm, security-domain, submit-share, --attempt, "{second_attempt}", --security-domain, "{new_security_domain}", --officer-key, "{new_officer_3_key}", --data-dir, "{data_directory}"]
-    inputs: ["{new_security_domain}", "{second_attempt}"]
-    expected_output: 1 of 2 shares
-    expected: The share is accepted.
-  - actor: new officer 1
-    action: Proves that their key decrypts their new share.
-    command: [mhsm, security-domain, submit-share, --attempt, "{second_attempt}", --security-domain, "{new_security_domain}", --officer-key, "{new_officer_1_key}", --data-dir, "{data_directory}"]
-    inputs: ["{new_security_domain}", "{second_attempt}"]
-    expected_output: a quorum can open the security domain
-    expected: The share is accepted; these two officers can open the security domain.
+    command: [mhsm, security-domain, submit-share, --attempt, "{attempt}", --security-domain, "{new_security_domain}", --officer-key, "{new_officer_3_key}", --data-dir, "{data_directory}"]
+    inputs: ["{new_security_domain}", "{attempt}"]
+    expected_output: the new file is in force
+    expected: The share is accepted; the new file has taken effect.
   - actor: operator
     action: Shows that the ceremony has ended.
     command: [mhsm, security-domain, status, --data-dir, "{data_directory}"]

@@ -443,7 +443,9 @@ class RotateSharesRequest(_message.Message):
     lifetime_seconds: _builtins.int
     """Seconds until the attempt expires, at most 7 days; 0 for an hour. See Ceremony.lifetime_seconds."""
     all_new_officers: _builtins.bool
-    """Wait for a share from every new officer, instead of a quorum. See Ceremony.all_new_officers."""
+    """Whether to wait for a share from every new officer, which is the default. If false, a quorum of the new
+    officers is enough, and the others' keys are not tested. See Ceremony.all_new_officers.
+    """
     @_builtins.property
     def officer_certificates_der(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """3-10 certificates of the new officers, DER."""
@@ -454,13 +456,15 @@ class RotateSharesRequest(_message.Message):
         officer_certificates_der: _abc.Iterable[_builtins.bytes] | None = ...,
         required: _builtins.int = ...,
         lifetime_seconds: _builtins.int = ...,
-        all_new_officers: _builtins.bool = ...,
+        all_new_officers: _builtins.bool | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_all_new_officers", b"_all_new_officers", "all_new_officers", b"all_new_officers"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["all_new_officers", b"all_new_officers", "lifetime_seconds", b"lifetime_seconds", "officer_certificates_der", b"officer_certificates_der", "required", b"required"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_all_new_officers", b"_all_new_officers", "all_new_officers", b"all_new_officers", "lifetime_seconds", b"lifetime_seconds", "officer_certificates_der", b"officer_certificates_der", "required", b"required"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__all_new_officers: _TypeAlias = _typing.Literal["all_new_officers"]  # noqa: Y015
+    _WhichOneofArgType__all_new_officers: _TypeAlias = _typing.Literal["_all_new_officers", b"_all_new_officers"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__all_new_officers) -> _WhichOneofReturnType__all_new_officers | None: ...
 
 Global___RotateSharesRequest: _TypeAlias = RotateSharesRequest  # noqa: Y015
 

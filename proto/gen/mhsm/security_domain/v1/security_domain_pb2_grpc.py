@@ -99,7 +99,7 @@ class SecurityDomainServiceServicer(object):
 
     def RotateShares(self, request, context):
         """Starts splitting the same secret among new officers. It takes effect after a quorum of old shares and
-        then a quorum of new shares have been submitted. It revokes nothing: an old file and a quorum of its
+        then the new shares have been submitted. It revokes nothing: an old file and a quorum of its
         officers can still recover the secret.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)

@@ -51,7 +51,7 @@ class SecurityDomainServiceStub:
     """Starts a proof that a quorum of officers can open the security domain."""
     RotateShares: _grpc.UnaryUnaryMultiCallable[_security_domain_pb2.RotateSharesRequest, _security_domain_pb2.RotateSharesResponse]
     """Starts splitting the same secret among new officers. It takes effect after a quorum of old shares and
-    then a quorum of new shares have been submitted. It revokes nothing: an old file and a quorum of its
+    then the new shares have been submitted. It revokes nothing: an old file and a quorum of its
     officers can still recover the secret.
     """
     NewGeneration: _grpc.UnaryUnaryMultiCallable[_security_domain_pb2.NewGenerationRequest, _security_domain_pb2.NewGenerationResponse]
@@ -94,7 +94,7 @@ class SecurityDomainServiceAsyncStub(SecurityDomainServiceStub):
     """Starts a proof that a quorum of officers can open the security domain."""
     RotateShares: _aio.UnaryUnaryMultiCallable[_security_domain_pb2.RotateSharesRequest, _security_domain_pb2.RotateSharesResponse]  # type: ignore[assignment]
     """Starts splitting the same secret among new officers. It takes effect after a quorum of old shares and
-    then a quorum of new shares have been submitted. It revokes nothing: an old file and a quorum of its
+    then the new shares have been submitted. It revokes nothing: an old file and a quorum of its
     officers can still recover the secret.
     """
     NewGeneration: _aio.UnaryUnaryMultiCallable[_security_domain_pb2.NewGenerationRequest, _security_domain_pb2.NewGenerationResponse]  # type: ignore[assignment]
@@ -158,7 +158,7 @@ class SecurityDomainServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_security_domain_pb2.RotateSharesResponse, _abc.Awaitable[_security_domain_pb2.RotateSharesResponse]]:
         """Starts splitting the same secret among new officers. It takes effect after a quorum of old shares and
-        then a quorum of new shares have been submitted. It revokes nothing: an old file and a quorum of its
+        then the new shares have been submitted. It revokes nothing: an old file and a quorum of its
         officers can still recover the secret.
         """
 
