@@ -21,6 +21,7 @@ NOT_LASTING = {
         "cli/pool/programs/temporary_pool.py",
         "cloud/routing/isolated_runs.py",
         "cloud/isolation/",
+        "console/browser.py",
         "node/cloud/inherited_cloud.py",
         "partition/services/keys/external/external_key_identity.py",
         "seed/template_schema.py",

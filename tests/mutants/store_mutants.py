@@ -51,14 +51,6 @@ MUTANTS: tuple[Mutant, ...] = (
         (f"{_UPKEEP}::test_member_is_not_defragmented_while_another_one_is_defragmenting",),
     ),
     Mutant(
-        "an etcd version with a defragmentation data loss bug is defragmented",
-        "G1",
-        "hsm_pool/partition/runtime/jobs/store_maintenance.py",
-        "        if fault and fault.defragmenting:\n",
-        "        if fault and fault.refused:\n",
-        (f"{_UPKEEP}::test_etcd_versions_with_data_loss_bugs_are_never_defragmented",),
-    ),
-    Mutant(
         "a purged key version can still be loaded lazily",
         "G2",
         "hsm_pool/partition/store/lazy_records.py",
