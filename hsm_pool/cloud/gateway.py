@@ -41,7 +41,6 @@ from hsm_pool.cloud.routing import failover, outbound, private_network, routes
 from hsm_pool.cloud.routing.balancer import Backend, Balancer
 from hsm_pool.common import logs
 from hsm_pool.common.azure import azure_hosts
-from hsm_pool.common.azure.isolated_addresses import is_isolated
 from hsm_pool.common.network.connections import LimitWarning, is_idle
 from hsm_pool.common.process import open_files
 from hsm_pool.data_directory.cloud_settings import LOOPBACK
@@ -102,7 +101,8 @@ class Gateway:
         origin: The program's origin, if this gateway serves a ``mhsm run --network``. It then also relays
             requests to the managed identity endpoint.
         region: The region of a caller that does not state one.
-        proxies: The user's proxies, for allowed hosts. With one for plain HTTP, such requests are served too.
+        proxies: The user's proxies, for allowed hosts.
+        source: The address from which to connect to the pool; see ``run_addresses``.
     """
 
     def __init__(
@@ -115,7 +115,9 @@ class Gateway:
         origin: private_network.Origin | None = None,
         region: str = "",
         proxies: ProxySettings | None = None,
+        source: str = "",
     ) -> None:
+        self._source = source
         self.proxies = proxies or ProxySettings()
         self.exposed = exposed
         self.origin = origin
@@ -241,7 +243,7 @@ class Gateway:
         return proxy
 
     def forward(self, client: asyncio.Transport, host: str, port: int, head: bytes, early: bytes) -> None:
-        """Forward a plain HTTP request of an isolated program, which cannot reach the user's proxy itself."""
+        """Forward a plain HTTP request to an allowed host."""
         try:
             if azure_hosts.is_simulated(host) or lookup.account_name(host):
                 raise routes.Rejected("Azure's host names are served over HTTPS only")
@@ -312,9 +314,7 @@ class Gateway:
     async def _establish(
         self, client: asyncio.Transport, destination: _Destination, early: bytes, greeting: bytes
     ) -> None:
-        address = (client.get_extra_info("peername") or ("",))[0]
-        # The pool recognizes an isolated run by its address.
-        source = (address, 0) if destination.is_pool and is_isolated(address) else None
+        source = (self._source, 0) if destination.is_pool and self._source else None
         responses = _Relay(client, greeting=greeting)
         try:
             async with asyncio.timeout(limits.GATEWAY_CONNECT_SECONDS):
@@ -430,7 +430,7 @@ class _Request(asyncio.Protocol):
             host = (connect[1] or connect[2]).decode()
             region = _stated_region(head) or self._gateway.region
             self._gateway.open_tunnel(self._transport, host, int(connect[3]), early, region)
-        elif plain and self._gateway.proxies.http_url and (port := int(plain[2] or _HTTP_PORT)) <= _PORT_MAX:
+        elif plain and (port := int(plain[2] or _HTTP_PORT)) <= _PORT_MAX:
             host = azure_hosts.normalize(plain[1].decode())
             self._gateway.forward(self._transport, host, port, head, early)
         elif _WATCH.fullmatch(line):
@@ -541,6 +541,7 @@ def main() -> None:
     parser.add_argument("--public-address", default="", help="the address that the credential proves")
     parser.add_argument("--region", default="", help="the callers' region")
     parser.add_argument("--proxies", type=int, help="a socket that holds the user's proxy settings")
+    parser.add_argument("--source", default="", help="the address from which to connect to the pool")
     arguments = parser.parse_args()
     credential = arguments.private_credential
     sockets = [socket.socket(fileno=descriptor) for descriptor in arguments.socket]
@@ -552,6 +553,7 @@ def main() -> None:
         origin=private_network.Origin(credential, arguments.public_address) if credential else None,
         region=arguments.region,
         proxies=None if arguments.proxies is None else ProxySettings.from_socket(arguments.proxies),
+        source=arguments.source,
     )
     listeners: dict[socket.socket, Callable[[], asyncio.Protocol]] = dict.fromkeys(sockets, gateway.protocol)
     if arguments.rest_socket is not None:

@@ -41,19 +41,13 @@ from azure.keyvault.secrets import SecretClient
 
 assert SecretClient("https://kv1.vault.azure.net", DefaultAzureCredential()).get_secret("db").value == "one"
 """
-RELEASED_PROGRAM = """
-import json, os, socket
-from urllib.parse import urlsplit
+RECORDS_VARIABLES = """
+import json, os
 from hsm_pool.client.pool import Pool
 
 json.dump(dict(os.environ), open("variables.json", "w"))
 with Pool.connect(os.environ["MHSM_DATA_DIR"]) as pool:
     assert not list(pool.list_keys())
-proxy = urlsplit(os.environ["HTTPS_PROXY"])
-other_host = socket.create_server(("127.0.0.2", 8443))
-with socket.create_connection((proxy.hostname, proxy.port)) as tunnel:
-    tunnel.sendall(b"CONNECT 127.0.0.2:8443 HTTP/1.1\\r\\n\\r\\n")
-    assert b" 200 " in tunnel.recv(100)
 """
 
 
@@ -134,7 +128,7 @@ def test_the_options_of_mhsm_run_apply(machine, tmp_path):
     assert set(options) <= set(shlex.split(report["replay"]))
 
 
-def test_an_existing_pool_is_left_unchanged_and_programs_keep_their_variables_and_hosts(machine, tmp_path):
+def test_an_existing_pool_is_left_unchanged_and_a_program_gets_the_variables_of_mhsm_run(machine, tmp_path):
     def contents():
         lists = (
             ("key", "list"),
@@ -144,24 +138,23 @@ def test_an_existing_pool_is_left_unchanged_and_programs_keep_their_variables_an
         )
         return [machine.run(*MHSM, *command, "--json").stdout for command in lists]
 
-    (tmp_path / "program.py").write_text(RELEASED_PROGRAM)
+    def variables():
+        """Each run has its own tag."""
+        given = json.loads((tmp_path / "variables.json").read_text())
+        return {name: re.sub(r"mhsm-run/\w+", "", value) for name, value in given.items()}
+
+    (tmp_path / "program.py").write_text(RECORDS_VARIABLES)
     machine.run(*MHSM, "up", "--activate")
     try:
         before = contents()
-        released = json.loads(machine.run(*MHSM, "env", "--json").stdout)
+        machine.run(*MHSM, "run", "sh", "-c", "python program.py")
+        under_run = variables()
         report = chaos(machine, "--data-dir=pool", "--program", "python program.py", *BRIEFLY)
         assert contents() == before
         failed = machine.run(*MHSM, "chaos", "--data-dir=pool", "--program", "exit 3", *BRIEFLY, code=1)
     finally:
         machine.run(*MHSM, "down")
-    given = json.loads((tmp_path / "variables.json").read_text())
-    for name, value in released.items():
-        if value.endswith(".crt"):
-            certificates = re.findall(r"(?s)-----BEGIN.*?-----END", Path(value).read_text())
-            bundle = Path(given[name]).read_text()
-            assert all(certificate in bundle for certificate in certificates), name
-        else:
-            assert given[name] == value, name
+    assert variables() == under_run
     assert report["workloads"]["program"]["checker_writes"]
     assert "invalid: 1 runs of the program" in failed.stdout
     assert "--program 'exit 3' --data-dir=pool" in failed.stdout

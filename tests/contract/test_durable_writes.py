@@ -19,7 +19,7 @@ NOT_LASTING = {
     "synced by audit_calls.building_export": ("cli/audit/stopped_logs.py",),
     "of no use once their processes have ended": (
         "cli/pool/programs/temporary_pool.py",
-        "cloud/routing/isolated_runs.py",
+        "cloud/routing/run_addresses.py",
         "cloud/isolation/",
         "console/browser.py",
         "node/cloud/inherited_cloud.py",

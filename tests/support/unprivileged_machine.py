@@ -24,21 +24,24 @@ _UNSHARE = ("unshare", f"--map-user={USER}", f"--map-group={USER}", "--keep-caps
 
 
 @contextmanager
-def unprivileged_machine(setup: str = "true") -> Iterator[list[str]]:
+def unprivileged_machine(setup: str = "true", *, as_root: bool = False) -> Iterator[list[str]]:
     """Yield the arguments that run a command on the machine. ``setup`` is a script that runs with privileges.
 
     The user owns the files of the user who runs the tests, so the repository may be anywhere.
+    With ``as_root``, which needs root, there is no user namespace, and commands stay privileged.
     """
-    if subprocess.run([*_UNSHARE, "true"], capture_output=True, check=False).returncode:
+    unshare = ("unshare", "--net", "--mount") if as_root else _UNSHARE
+    user = () if as_root else ("--user", "--preserve-credentials")
+    if subprocess.run([*unshare, "true"], capture_output=True, check=False).returncode:
         pytest.skip("this machine forbids user namespaces")
     with subprocess.Popen(
-        [*_UNSHARE, "sh", "-ec", f"ip link set lo up\n{setup}\necho ready; exec cat"],
+        [*unshare, "sh", "-ec", f"ip link set lo up\n{setup}\necho ready; exec cat"],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         env={"PATH": f"{os.environ['PATH']}:/usr/sbin:/sbin"},
     ) as keeper:
         assert keeper.stdout.readline() == b"ready\n"
-        yield ["nsenter", f"--target={keeper.pid}", "--user", "--net", "--mount", "--preserve-credentials"]
+        yield ["nsenter", f"--target={keeper.pid}", *user, "--net", "--mount"]
 
 
 class Machine:

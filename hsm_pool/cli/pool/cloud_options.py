@@ -77,6 +77,14 @@ def allow_host_option(scope: str) -> Decorator:
     )
 
 
+isolate_option = click.option(
+    "--isolate/--no-isolate",
+    default=None,
+    help="Run the program in its own network, where a client that ignores HTTPS_PROXY reaches the pool too. "
+    "With --no-isolate, such a client reaches the real Azure. By default it fails (mhsm help isolation).",
+)
+
+
 def validate_hsm_name(_context: click.Context, _parameter: click.Parameter, name: str | None) -> str | None:
     if name is not None and not cloud_settings.is_hsm_name(name):
         raise click.BadParameter(f"must have {cloud_settings.HSM_NAME_RULE}")

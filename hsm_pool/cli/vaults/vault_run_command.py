@@ -20,7 +20,11 @@ import click
 
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.options import CommonOptions, as_administrator
+from hsm_pool.cli.pool import cloud_options
+from hsm_pool.cli.pool.programs import child_process, guard
 from hsm_pool.client.azure.azure_environment import VAULT_DOMAIN
+from hsm_pool.client.connection import Connection
+from hsm_pool.common.process import interpreter
 
 _HOSTS: Final = Path("/etc/hosts")
 _MOUNT: Final = 'mount --bind "$1" /etc/hosts && shift && exec "$@"'
@@ -31,16 +35,27 @@ _PROBE_SECONDS: Final = 30.0
 @click.option(
     "--name", "names", multiple=True, help="Name of a vault that the program will create; repeatable."
 )
+@cloud_options.allow_host_option("Applies to this command only.")
+@cloud_options.isolate_option
 @as_administrator
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
-def run(names: tuple[str, ...], command: tuple[str, ...], common: CommonOptions) -> None:
+def run(
+    names: tuple[str, ...],
+    allowed_hosts: tuple[str, ...],
+    isolate: bool | None,
+    command: tuple[str, ...],
+    common: CommonOptions,
+) -> None:
     """Run a program so that it can resolve vault host names. Example: mhsm vault run -- terraform apply."""
+    guard.check_hosts(allowed_hosts, isolate)
     with common.connect() as pool:
         hosts = [f"{name}.{VAULT_DOMAIN}" for name in (*(vault.name for vault in pool.list_vaults()), *names)]
     if not hosts:
         fail("there is no vault", "mhsm vault create NAME")
+    guarded = [] if isolate is False else _with_guard(pool.connection, allowed_hosts, isolate=bool(isolate))
     if can_resolve(hosts):
-        sys.exit(_run_program(command))
+        child_process.check_executable(command[0])
+        sys.exit(_run_program([*guarded, *command]))
     with tempfile.NamedTemporaryFile("w", prefix="mhsm-hosts-") as file:
         file.write(f"{_HOSTS.read_text()}\n127.0.0.1 {' '.join(hosts)}\n")
         file.flush()
@@ -53,7 +68,20 @@ def run(names: tuple[str, ...], command: tuple[str, ...], common: CommonOptions)
                 f"add this line to /etc/hosts, then run the program: 127.0.0.1 {' '.join(hosts)}\n"
                 f"in Docker, start the container with: {added}",
             )
-        sys.exit(_run_program([*prefix, *command]))
+        sys.exit(_run_program([*guarded, *prefix, *command]))
+
+
+def _with_guard(connection: Connection, allowed_hosts: Sequence[str], *, isolate: bool) -> list[str]:
+    """Return the prefix that keeps a command from reaching the real Azure, or exit if there is no gateway."""
+    if not connection.gateway:
+        fail(
+            "this pool has no gateway, so the program could reach the real Azure",
+            "to run it anyway, pass --no-isolate",
+        )
+    options = [f"--allow-host={pattern}" for pattern in allowed_hosts] + (["--isolate"] if isolate else [])
+    return interpreter.module_command(
+        "hsm_pool.cli.pool.programs.guard_only", f"--data-dir={connection.data_directory}", *options, "--"
+    )
 
 
 def _probe_namespace(prefix: list[str]) -> str:

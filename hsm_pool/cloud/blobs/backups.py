@@ -29,11 +29,10 @@ from hsm_pool.cloud.messages import ApiError, Request, Response
 from hsm_pool.cloud.resource_manager.compat import Compatibility
 from hsm_pool.cloud.resource_manager.providers.storage_accounts import TYPE, Account, StorageAccounts
 from hsm_pool.cloud.resource_manager.state import Store
-from hsm_pool.cloud.routing import isolated_runs, routes
+from hsm_pool.cloud.routing import routes, run_addresses
 from hsm_pool.cloud.tenant.principals import AccessToken, Principals
 from hsm_pool.common.azure import azure_hosts, compat_rules
 from hsm_pool.common.azure.arm_json import folded
-from hsm_pool.common.azure.isolated_addresses import is_isolated
 from hsm_pool.common.azure.resource_ids import SUBSCRIPTION_KEY
 from hsm_pool.common.files.atomic_write import write_atomically
 from hsm_pool.common.json_fields import JsonFields
@@ -72,13 +71,12 @@ class Job:
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """How a job reaches a simulated account. Only ``warning`` applies to an outside store."""
+    """How a job reaches a simulated account. An outside store has an empty route."""
 
     proxy_url: str = ""
     token: str = field(default="", repr=False)
     expires_at: int = 0
     warning: str = ""
-    """Says that the job leaves the machine, if it does."""
 
 
 def request_route(directory: Path, job: Job) -> Route:
@@ -141,9 +139,6 @@ class BackupRouter:
         job = Job(**json.loads(request.query["job"]))
         route = self._route(job, routes.read(self.directory / routes.FILE))
         self._report_findings(request, job)
-        if route.warning:
-            message = f"started a job on {job.hsm_name}: {route.warning}"
-            self.compat.report(request, compat_rules.BACKUP_OUTSIDE_STORE, message)
         return Response(200, asdict(route))
 
     def _route(self, job: Job, table: routes.Routes) -> Route:
@@ -154,10 +149,9 @@ class BackupRouter:
         account = self.accounts.account(match[1]) if match else None
         if account is None:
             self._check_signer(job, host)
-            if is_loopback(job.host):
-                return Route()
-            self._check_isolation(job, host, table)
-            return Route(warning=_warning(job, host))
+            if not is_loopback(job.host):
+                self._check_allowed(job, host, table)
+            return Route()
         endpoint = f"{account.id.name.lower()}.{BLOB_DOMAIN}"
         if (job.scheme, host, job.port) != ("https", endpoint, http.client.HTTPS_PORT):
             raise _denied(f"the URL of this storage account must start with https://{endpoint}/")
@@ -180,14 +174,14 @@ class BackupRouter:
                         f"must start with https://{name}.{BLOB_DOMAIN}/, but its host is {host}"
                     )
 
-    def _check_isolation(self, job: Job, host: str, table: routes.Routes) -> None:
-        if not is_isolated(job.caller_address):
-            return
-        patterns = (*table.allowed_hosts, *isolated_runs.allowed_hosts(self.directory, job.caller_address))
+    def _check_allowed(self, job: Job, host: str, table: routes.Routes) -> None:
+        patterns = (*table.allowed_hosts, *run_addresses.allowed_hosts(self.directory, job.caller_address))
         if not routes.is_allowed(host, job.port, patterns):
             missing = f" (no storage account is named {name})" if (name := lookup.account_name(host)) else ""
-            reason = routes.reason_not_allowed(host)
-            raise _denied(f"the pool does not contact {host} for an isolated command{missing}: {reason}")
+            raise _denied(
+                f"the pool does not contact {host}{missing}; to allow it, pass --allow-host {host} "
+                "to mhsm run or mhsm up"
+            )
 
     def _check_account(self, job: Job, account: Account) -> None:
         properties = folded(JsonFields({"properties": account.properties}), "properties")
@@ -226,13 +220,6 @@ class BackupRouter:
         if job.kind == "restore" and not job.has_backup:
             message = f"started a full restore of {job.hsm_name}, which has never been backed up"
             self.compat.report(request, compat_rules.BACKUP_BEFORE_RESTORE, message, _denied(""))
-
-
-def _warning(job: Job, host: str) -> str:
-    sent = "the credential leaves"
-    if job.kind == "backup":
-        sent = "the encrypted backup and the credential leave"
-    return f"{host} is not a simulated storage account, so {sent} this machine"
 
 
 def _has_immutability_policy(properties: JsonFields) -> bool:

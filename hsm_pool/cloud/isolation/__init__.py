@@ -1,10 +1,12 @@
-"""``mhsm run --isolate``: a network namespace from which only the pool and allowed hosts are reachable.
+"""Blocks a program's direct connections, with Landlock or with a network namespace.
 
 Namespaces belong to threads. The main thread of ``mhsm run`` moves into the new network namespace and starts
 the program there, while the relay's thread stays outside. A socket stays in the namespace in which it was
 created, so the relay accepts connections inside and opens connections outside (isolation.md).
 
 ==================  =================================================================================
+web_ports           Denies connections to ports 80 and 443 with Landlock.
+pool_ports          Lists the ports at which a program reaches the pools.
 network             Sets up the isolated network, and opens the ports of pools that start later.
 namespaces          The system calls that create and configure the namespaces.
 destinations        Decides which names resolve, and where a connection may go.

@@ -10,11 +10,12 @@ import errno
 import fcntl
 import os
 import re
+import signal
 import socket
 import struct
 import tempfile
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
@@ -28,6 +29,8 @@ _SET_FLAGS, _SET_ADDRESS, _SET_NETMASK, _UP = 0x8914, 0x8916, 0x891C, 1
 _SET_SECUREBITS, _NO_ROOT = 28, 1
 _CAPABILITIES: Final = 1 << 10 | 1 << 12 | 1 << 21
 """CAP_NET_BIND_SERVICE, CAP_NET_ADMIN and CAP_SYS_ADMIN."""
+_MARK: Final = "# mhsm run --isolate"
+"""Tells the pytest plugin that Azure's host names lead to the pool."""
 _NSCD: Final = Path("/var/run/nscd")
 _TRUST_STORES: Final = (
     "/etc/ssl/certs/ca-certificates.crt",  # Debian, Ubuntu, Alpine, Arch
@@ -99,6 +102,31 @@ def enter_network(addresses: Iterable[str], ca_files: Sequence[Path]) -> None:
         _replace_files(_trust_stores(ca_files))
 
 
+def are_permitted() -> bool:
+    """Try the namespaces in a child process, because a failed attempt can cost a process its user ID."""
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # an ignored SIGCHLD would discard the exit code
+    child = os.fork()
+    if not child:
+        try:
+            acquire_privileges()
+            enter_network((), ())
+            os._exit(0)
+        finally:
+            os._exit(1)
+    return not os.waitpid(child, 0)[1]
+
+
+def has_route_out() -> bool:
+    """Return whether this network has a route through an interface other than loopback."""
+    try:
+        interfaces = [line.split()[0] for line in Path("/proc/net/route").read_text().splitlines()[1:]]
+        with suppress(FileNotFoundError):  # the kernel has no IPv6
+            interfaces += [line.split()[-1] for line in Path("/proc/net/ipv6_route").read_text().splitlines()]
+    except OSError:
+        return True
+    return any(name != "lo" for name in interfaces)
+
+
 def _configure_loopback(addresses: Iterable[str]) -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as control:
         fcntl.ioctl(control, _SET_FLAGS, struct.pack("16sH22x", b"lo", _UP))
@@ -115,7 +143,9 @@ def _resolver_files() -> dict[Path, bytes]:
     return {
         switch: others + b"\nhosts: files dns\n",
         Path("/etc/resolv.conf"): f"nameserver {NAME_SERVERS[0]}\nsearch .\n".encode(),
-        Path("/etc/hosts"): os.fsencode(f"127.0.0.1 localhost\n::1 localhost\n127.0.0.1 {os.uname()[1]}\n"),
+        Path("/etc/hosts"): os.fsencode(
+            f"{_MARK}\n127.0.0.1 localhost\n::1 localhost\n127.0.0.1 {os.uname()[1]}\n"
+        ),
     }
 
 

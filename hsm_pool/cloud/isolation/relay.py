@@ -40,7 +40,7 @@ class Relay:
         destinations: What the program may reach.
         report: Called with a message, once for each host that the program fails to reach.
         sign_in_preamble: Sent at the start of each connection to the sign-in host; see ``private_network``.
-        source: The address from which to connect to the pool; see ``isolated_runs``.
+        source: The address from which to connect to the pool; see ``run_addresses``.
     """
 
     def __init__(

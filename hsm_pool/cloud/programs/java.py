@@ -7,7 +7,7 @@ import shlex
 import ssl
 import sys
 import warnings
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -19,6 +19,7 @@ TRUST_STORE: Final = "mhsm-truststore.p12"
 _OPTION: Final = re.compile(r"""(?:"[^"]*+"|'[^']*+'|\S)++""")
 _QUOTED: Final = re.compile(r"""'[^']*+'|"[^"]*+\"""")
 _REPLACED: Final = ("-Dhttps.proxy", "-Dhttp.nonProxyHosts", "-Djavax.net.ssl.trustStore")
+_PLAIN_HTTP: Final = ("-Dhttp.proxy", "-Dhttp.nonProxyHosts")
 _KEY_STORE: Final = "-Djavax.net.ssl.keyStore="
 _OVERRIDING_VARIABLES: Final = ("JDK_JAVA_OPTIONS", "_JAVA_OPTIONS")
 """The variables that take precedence over JAVA_TOOL_OPTIONS."""
@@ -54,6 +55,27 @@ def java_variables(
         for name in _OVERRIDING_VARIABLES
         if name in inherited
     }
+
+
+def guarded_variables(
+    variables: Mapping[str, str], proxy_host: str, proxy_port: int, direct_hosts: Sequence[str]
+) -> dict[str, str]:
+    """Return the JVM's option variables with a proxy for plain HTTP, and without the user's direct hosts."""
+    options = {
+        name: [
+            option for option in _OPTION.findall(value) if not option.lstrip("\"'").startswith(_PLAIN_HTTP)
+        ]
+        for name, value in variables.items()
+        if name in {"JAVA_TOOL_OPTIONS", *_OVERRIDING_VARIABLES}
+    }
+    options.setdefault("JAVA_TOOL_OPTIONS", []).extend(
+        [
+            f"-Dhttp.proxyHost={proxy_host}",
+            f"-Dhttp.proxyPort={proxy_port}",
+            f"-Dhttp.nonProxyHosts={'|'.join([*_DIRECT_HOSTS, *direct_hosts])}",
+        ]
+    )
+    return {name: " ".join(retained) for name, retained in options.items()}
 
 
 def inherited_cas(inherited: Mapping[str, str]) -> bytes:

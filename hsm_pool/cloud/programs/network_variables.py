@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Iterable, Mapping
 from pathlib import Path
+from typing import Final
 from urllib.parse import urlsplit
 
 from hsm_pool.client.azure import ca_bundles, proxy_settings
@@ -11,6 +13,9 @@ from hsm_pool.client.azure.proxy_settings import DIRECT_HOSTS, OUTER_PROXY, Prox
 from hsm_pool.cloud.programs import java
 from hsm_pool.cloud.routing import routes
 from hsm_pool.common.files.atomic_write import write_atomically
+
+_DIRECT_ADDRESSES: Final = ("0.0.0.0", "169.254.169.254")  # noqa: S104 - not bound
+"""The program's own server, and the metadata service, which must be unreachable as it is outside Azure."""
 
 
 def create(
@@ -37,15 +42,20 @@ def outer_proxy(inherited: Mapping[str, str]) -> dict[str, str]:
     return {}
 
 
-def for_isolation(gateway_url: str, settings: ProxySettings | None) -> dict[str, str]:
-    """Return the changes for an isolated program, which reaches the user's proxy only through the gateway."""
-    # The gateway applies NO_PROXY instead, because the isolated network relays only some ports.
-    variables = dict.fromkeys(proxy_settings.NO_PROXY_VARIABLES, DIRECT_HOSTS)
-    if settings and settings.https_url:
-        variables |= {OUTER_PROXY: gateway_url, proxy_settings.OUTER_NO_PROXY: ""}
-    if settings and settings.http_url:
-        variables |= {"http_proxy": gateway_url, "HTTP_PROXY": gateway_url}
-    return variables
+def guarded(variables: Mapping[str, str], gateway_url: str) -> dict[str, str]:
+    """Return ``variables`` for a program that may reach other machines only through the gateway.
+
+    The gateway then applies the user's proxies and NO_PROXY, also for plain HTTP and for nested commands.
+    """
+    direct = [host for host in (*_DIRECT_ADDRESSES, socket.gethostname()) if not routes.may_cover_azure(host)]
+    gateway = urlsplit(gateway_url)
+    return {
+        **variables,
+        **dict.fromkeys(proxy_settings.NO_PROXY_VARIABLES, ",".join([DIRECT_HOSTS, *direct])),
+        **dict.fromkeys(("http_proxy", "HTTP_PROXY", OUTER_PROXY), gateway_url),
+        proxy_settings.OUTER_NO_PROXY: "",
+        **java.guarded_variables(variables, gateway.hostname or "", gateway.port or 0, direct),
+    }
 
 
 def _proxy_variables(gateway_url: str, inherited: Mapping[str, str]) -> dict[str, str]:

@@ -194,7 +194,10 @@ def reason_not_allowed(host: str, *, exposed: bool = False) -> str:
                 )
     if exposed:
         settings = "NO_PROXY (in Java, http.nonProxyHosts)"
-        return f"the host is not simulated; to connect to it directly, add {host} to {settings}"
+        return (
+            f"the host is not simulated; to connect to it directly, add {host} to {settings}, "
+            f"or pass --allow-host {host} to mhsm run"
+        )
     return f"the host is not simulated; to allow it, add --allow-host {host}"
 
 

@@ -1,4 +1,4 @@
-"""The loopback addresses from which ``mhsm run --isolate`` connects to a pool.
+"""The loopback addresses from which ``mhsm run --allow-host`` connects to a pool.
 
 Each run has its own. TLS ends in a partition, so the source address is all that the run can add to a request.
 A claim in its tokens would not do, because a program can use a token that was issued outside the run.
@@ -9,10 +9,6 @@ from __future__ import annotations
 from typing import Final
 
 PREFIX: Final = "127.78."
-
-
-def is_isolated(address: str) -> bool:
-    return address.startswith(PREFIX)
 
 
 def visible(address: str) -> str:

@@ -3,46 +3,43 @@
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from hsm_pool.client.azure import azure_environment, ca_bundles, proxy_settings
+from hsm_pool.client.azure import azure_environment
 from hsm_pool.client.connection import Connection
 from hsm_pool.common.process import interpreter
 from hsm_pool.node.process_control.processes import with_parent_death_signal
 
 _EXIT_SECONDS: Final = 30.0
-_NETWORK_VARIABLES: Final = (*ca_bundles.VARIABLES, *proxy_settings.NO_PROXY_VARIABLES)
-"""The values of ``mhsm run`` apply, because those of ``mhsm env`` do not account for the gateway."""
 
 
 class ProgramProcess:
     """The process is killed when the thread that created this object exits.
 
-    Unless a principal is chosen, the variables of ``mhsm env`` take precedence. They name the pool's own
-    URLs, so a client that reads them reaches the pool even if it ignores the proxy.
+    On a pool without a gateway, ``mhsm run`` cannot start, so the program gets the variables of ``mhsm env``.
 
     Raises:
         ChildProcessError: The process has exited. The cause is on standard error.
     """
 
-    def __init__(self, connection: Connection, principal: str, run_options: Sequence[str]) -> None:
+    def __init__(self, connection: Connection, _principal: str, run_options: Sequence[str]) -> None:
         directory = connection.data_directory
-        self._changes: dict[str, str | None] = {"MHSM_DATA_DIR": directory}
-        if connection.rest and not principal:
-            self._changes.update(azure_environment.variables(connection, connection.rest))
-            self._changes["AZURE_FEDERATED_TOKEN_FILE"] = None  # the pool's own authority rejects that token
+        variables = {**os.environ, "MHSM_DATA_DIR": directory}
         command = interpreter.module_command("hsm_pool.tools.harness.program_runner")
         if connection.gateway:
             run = interpreter.module_command("hsm_pool.cli", "run", f"--data-dir={directory}")
             command = [*run, *run_options, "--", *command]
-            for name in _NETWORK_VARIABLES:
-                self._changes.pop(name, None)
+        elif connection.rest:
+            variables |= azure_environment.variables(connection, connection.rest)
+            variables.pop("AZURE_FEDERATED_TOKEN_FILE", None)  # the pool's own authority rejects that token
         self._runner = subprocess.Popen(
             with_parent_death_signal(command),
+            env=variables,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
@@ -63,14 +60,14 @@ class ProgramProcess:
 
         ``output_directory`` receives a file for each of the two output streams.
         """
-        changes = {**self._changes, **(variables or {})}
+        changes = dict(variables or {})
         directory = str(output_directory or "")
         exit_code, output = self._call("run", command, changes, timeout_seconds, kill_leftovers, directory)
         return exit_code, output
 
     def start_service(self, command: str) -> None:
         """Start a shell command that runs until :meth:`close`. An earlier service is stopped first."""
-        self._call("start_service", command, self._changes)
+        self._call("start_service", command)
 
     def service_state(self) -> tuple[int | None, str]:
         """Return the service's exit code, or None while it runs, and the end of its output."""

@@ -36,9 +36,6 @@ _TAIL_BYTES: Final = 16 * 1024
 _DRAIN_SECONDS: Final = 1.0
 """A daemon that has left the process group can hold the output open forever."""
 
-Changes = Mapping[str, str | None]
-"""Changes to the environment. None unsets a variable."""
-
 
 class _Output(threading.Thread):
     """Reads a process's output, and retains its end. With a ``directory``, it also stores each stream."""
@@ -95,12 +92,17 @@ def _lines(output: bytes) -> list[str]:
 
 class _Runner:
     def __init__(self) -> None:
-        self.has_failed = False
-        """Whether the last run failed."""
+        self.has_succeeded = False
+        """Whether any run has succeeded."""
         self._service: tuple[subprocess.Popen[bytes], _Output] | None = None
 
     def run(
-        self, command: str, changes: Changes, timeout_seconds: float, kill_leftovers: bool, directory: str
+        self,
+        command: str,
+        changes: Mapping[str, str],
+        timeout_seconds: float,
+        kill_leftovers: bool,
+        directory: str,
     ) -> tuple[int | None, str]:
         """Return the exit code, or None after a timeout, and the end of the output.
 
@@ -110,7 +112,7 @@ class _Runner:
         deadline = time.monotonic() + timeout_seconds
         running = subprocess.Popen(
             bound_to_parent(["/bin/sh", "-c", command]),
-            env=_environment(changes),
+            env={**os.environ, **changes},
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE if directory else subprocess.STDOUT,
@@ -129,14 +131,13 @@ class _Runner:
                     os.killpg(running.pid, signal.SIGKILL)
             running.wait()
         output.join(_DRAIN_SECONDS)
-        self.has_failed = exit_code != 0
+        self.has_succeeded |= exit_code == 0
         return exit_code, output.tail
 
-    def start_service(self, command: str, changes: Changes) -> None:
+    def start_service(self, command: str) -> None:
         self.stop_service()
         keeper = subprocess.Popen(
             interpreter.module_command("hsm_pool.tools.harness.service_keeper", command),
-            env=_environment(changes),
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
@@ -165,12 +166,8 @@ class _Runner:
             keeper.wait()
 
 
-def _environment(changes: Changes) -> dict[str, str]:
-    return {name: value for name, value in {**os.environ, **changes}.items() if value is not None}
-
-
 def main() -> int:
-    """Serve requests until the input ends. Return 1 if the last run failed, so mhsm run explains denials."""
+    """Serve requests until the input ends. Return 1 if no run succeeded, so mhsm run names likely causes."""
     print(flush=True)
     runner = _Runner()
     with suppress(KeyboardInterrupt), interruptible():
@@ -180,7 +177,8 @@ def main() -> int:
                 print(json.dumps(getattr(runner, method)(*arguments)), flush=True)
         finally:
             runner.stop_service()
-    return int(runner.has_failed)
+        return int(not runner.has_succeeded)
+    return 0
 
 
 if __name__ == "__main__":

@@ -29,7 +29,9 @@ def run(directory: Path, unshare: str | None, script: str) -> Result:
         if body is not None:
             (directory / name).write_text(f"#!/bin/sh\n{body}\n")
             (directory / name).chmod(0o755)
-    return CliRunner().invoke(vault_run_command.run, ["--name", "kv2", "--", "/bin/sh", "-c", script])
+    return CliRunner().invoke(
+        vault_run_command.run, ["--no-isolate", "--name", "kv2", "--", "/bin/sh", "-c", script]
+    )
 
 
 @pytest.mark.parametrize(

@@ -69,15 +69,16 @@ def shell(tmp_path_factory):
     "script",
     [
         full_only('eval "$(mhsm env)"; PROGRAM'),
-        'eval "$(mhsm env --proxy)"; PROGRAM; mhsm run --allow-host a.test PROGRAM',
-        full_only("mhsm run mhsm run --allow-host a.test PROGRAM"),
+        'eval "$(mhsm env --proxy)"; PROGRAM; mhsm run --no-isolate --allow-host a.test PROGRAM',
+        f"mhsm run --allow-host {INTERNAL_HOST} PROGRAM",
+        full_only(f"mhsm run --allow-host {INTERNAL_HOST} mhsm run --allow-host {INTERNAL_HOST} PROGRAM"),
         pytest.param(f"mhsm run --isolate --allow-host {INTERNAL_HOST} PROGRAM", marks=needs_mounts),
         pytest.param(
             f"mhsm run --isolate --allow-host {INTERNAL_HOST} mhsm run --allow-host {INTERNAL_HOST} PROGRAM",
             marks=[needs_mounts, pytest.mark.full],
         ),
     ],
-    ids=["env", "env --proxy", "nested", "isolated", "nested in isolation"],
+    ids=["env", "env --proxy", "guarded", "nested", "isolated", "nested in isolation"],
 )
 def test_a_program_reaches_the_pool_and_its_other_services(shell, script):
     assert shell(f"{script}; echo passed") == "passed\n"
@@ -93,4 +94,6 @@ def test_the_program_of_a_chaos_run_retains_its_settings(shell, tmp_path):
     program = tmp_path / "program.sh"
     program.write_text('case "$no_proxy" in *azure*) exit 1; esac; exec "$@"')
     options = f'--data-dir "$MHSM_DATA_DIR" --faults none --time 5 --output {tmp_path}/report --json'
-    assert '"valid"' in shell(f'mhsm chaos {options} --program "sh {program} PROGRAM"')
+    assert '"valid"' in shell(
+        f'mhsm chaos --allow-host {INTERNAL_HOST} {options} --program "sh {program} PROGRAM"'
+    )

@@ -131,7 +131,7 @@ def test_pymongo_wraps_and_unwraps_a_data_key(machine):
     assert machine.isolated(SDK_PYTHON, "-c", PYMONGO).stdout == "plaintext\n"
 
 
-def test_the_pool_contacts_only_allowed_stores_for_an_isolated_run(machine):
+def test_the_pool_contacts_only_allowed_stores(machine):
     """The token comes from outside the run, like one that az has cached."""
     token = machine.run(*MHSM, "run", "sh", "-c", TOKEN + "token https://managedhsm.azure.net").stdout.strip()
     local = json.loads(machine.run(*MHSM, "env", "--json").stdout)["AZURE_MANAGEDHSM_URL"]
@@ -148,16 +148,16 @@ def test_the_pool_contacts_only_allowed_stores_for_an_isolated_run(machine):
             check("direct", "--isolate", curl=("--noproxy", "*")),
             check("local", "--isolate", url=local),
             check("other", "--isolate", "--allow-host", f"{STORE}:8002"),
+            check("default"),
+            check("unguarded", "--no-isolate"),
         ):
-            assert f"add --allow-host {STORE}" in result.stdout
-            assert "leaves this machine" not in result.stdout + result.stderr
-        check("allowed", "--isolate", "--allow-host", f"{STORE}:8001")
-        outside = check("unisolated")
-        warning = f"{STORE} is not a simulated storage account, so the credential leaves this machine"
-        assert warning in json.loads(outside.stdout)["error"]["message"]
-        assert warning in outside.stderr
+            assert f"pass --allow-host {STORE}" in result.stdout
+        allowed = ("--allow-host", f"{STORE}:8001")
+        check("allowed", *allowed)
+        check("isolated", "--isolate", *allowed)
+        check("relayed", "--isolate", *allowed, curl=("--noproxy", "*"))
         server.kill()
-        assert set(re.findall(r"/account/(\w+)", server.stdout.read())) == {"allowed", "unisolated"}
+        assert set(re.findall(r"/account/(\w+)", server.stdout.read())) == {"allowed", "isolated", "relayed"}
     records = machine.run(*MHSM, "audit", "query", "--json").stdout
     assert set(re.findall(r"127\.\d+\.\d+\.\d+", records)) == {"127.0.0.1"}
 

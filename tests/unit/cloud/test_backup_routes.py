@@ -15,7 +15,7 @@ from hsm_pool.cloud.blobs import sas
 from hsm_pool.cloud.blobs.backups import PATH, BackupRouter, Job, Route, request_route
 from hsm_pool.cloud.messages import ApiError, Request
 from hsm_pool.cloud.resource_manager.providers.storage_accounts import StorageAccounts
-from hsm_pool.cloud.routing import isolated_runs, routes
+from hsm_pool.cloud.routing import routes, run_addresses
 from hsm_pool.cloud.tenant.directory import Directory
 from hsm_pool.cloud.tenant.principals import Principals
 from hsm_pool.data_directory.issuer_files import new_key
@@ -98,19 +98,8 @@ def test_a_simulated_accounts_sas_is_never_sent_to_another_host(cloud, sign):
             assert f"must start with https://{JOB.host}/, but its host is {TYPO}" in error
         assert not cloud.error(redacted_sas=sas.redact(token))
     foreign = sign("copeis", base64.b64encode(bytes(64)).decode())
-    assert not cloud.error(host=TYPO, redacted_sas=sas.redact(foreign))
+    assert not cloud.error(host="pool.test", redacted_sas=sas.redact(foreign))
     assert parse_qs(foreign)["sig"][0] not in sas.redact(foreign).values()
-
-
-def test_a_job_that_leaves_the_machine_is_reported(cloud):
-    assert cloud.route().warning == cloud.route(host="127.0.0.1").warning == ""
-    assert "backup-outside-store" not in dict(cloud.findings.notices)
-    cloud.findings.notices.clear()
-    cloud.enforce("backup-outside-store")
-    assert "backup and the credential leave this machine" in cloud.route(host=TYPO).warning
-    assert "so the credential leaves this machine" in cloud.route(host=TYPO, kind="restore").warning
-    notices = [(rule, TYPO in message) for rule, message in cloud.findings.notices]
-    assert notices == [("backup-outside-store", True)] * 2
 
 
 def test_a_job_fails_if_the_accounts_cannot_be_looked_up(tmp_path):
@@ -121,7 +110,7 @@ def test_a_job_fails_if_the_accounts_cannot_be_looked_up(tmp_path):
 def test_the_identity_is_used_only_for_simulated_accounts_and_while_it_exists(cloud):
     caller = cloud.signer.caller(cloud.route(managed_identity=True).token)
     assert caller.object_id == cloud.call("GET", IDENTITY).value["properties"]["principalId"]
-    outside = cloud.route(host="outside.test", managed_identity=True)
+    outside = cloud.route(host="pool.test", managed_identity=True)
     assert outside.proxy_url == outside.token == ""
     cloud.call("DELETE", IDENTITY).result()
     cloud.put(IDENTITY)
@@ -133,7 +122,7 @@ def test_a_request_needs_the_credential(cloud):
     assert "only a Managed HSM" in cloud.error()
 
 
-def test_an_isolated_run_is_limited_to_its_own_hosts(cloud, tmp_path):
+def test_a_job_reaches_only_the_hosts_that_the_pool_or_its_run_allows(cloud, tmp_path):
     always = {JOB.host, "localhost", "127.0.0.1", "::1", "pool.test"}
     hosts = always | {"run.test", "port.test", "other.blob.core.windows.net", "localhost.test"}
 
@@ -141,13 +130,15 @@ def test_an_isolated_run_is_limited_to_its_own_hosts(cloud, tmp_path):
         return {host for host in hosts if not cloud.error(host=host, caller_address=address)}
 
     with (
-        isolated_runs.register(tmp_path, ("run.*", "port.test:1")) as first,
-        isolated_runs.register(tmp_path, ()) as second,
+        run_addresses.register(tmp_path, ("run.*", "port.test:1")) as first,
+        run_addresses.register(tmp_path, ()) as second,
     ):
         assert reachable(first) == always | {"run.test"}
-        assert reachable(second) == always
-        assert reachable("127.0.0.1") == hosts
+        assert reachable(second) == reachable("127.0.0.1") == reachable("::1") == always
     assert reachable(first) == always
+    assert f"(no storage account is named copeis); to allow it, pass --allow-host {TYPO}" in cloud.error(
+        host=TYPO
+    )
 
 
 @pytest.mark.parametrize(

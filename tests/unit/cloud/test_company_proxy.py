@@ -73,12 +73,12 @@ def test_hosts_retain_their_routes_also_when_nested(company, gateway, under, iso
         url = gateway(proxies, OUTSIDE_HOST, INTERNAL_HOST, "*.azure.net")
         variables = under(url, variables)
         if isolate:
-            variables |= network_variables.for_isolation(url, proxies)
+            variables = network_variables.guarded(variables, url)
         assert curl(variables, *urls) == "proxied proxied direct direct"
         assert status(url, "CONNECT", "kv.vault.azure.net:443") == 200
         assert status(url, "CONNECT", "127.0.0.24:443") == 403
         for target in ("http://kv.vault.azure.net:443/", "http://127.0.0.24/"):
-            assert status(url, "GET", target) == (403 if isolate else 400)
+            assert status(url, "GET", target) == 403
     assert company.requested_hosts() == {OUTSIDE_HOST}
 
 

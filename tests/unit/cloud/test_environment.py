@@ -52,7 +52,7 @@ def test_ansible_gets_the_chosen_method_and_no_inherited_identity(
     credential: str, has_az: bool, expected: dict[str, str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(environment, "principal_credentials", lambda *_: ISSUED)
-    monkeypatch.setattr(environment, "_proxy_and_trust", lambda *_: {})
+    monkeypatch.setattr(environment, "proxy_and_trust", lambda *_: {})
     if has_az:
         (tmp_path / "az").touch(mode=0o700)
     gateway = GatewayConnection(**dict.fromkeys((field.name for field in fields(GatewayConnection)), "pool"))
@@ -66,7 +66,7 @@ def test_ansible_gets_the_chosen_method_and_no_inherited_identity(
 
 def test_az_sends_no_telemetry_from_any_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(environment, "principal_credentials", lambda *_: ISSUED)
-    monkeypatch.setattr(environment, "_proxy_and_trust", lambda *_: {})
+    monkeypatch.setattr(environment, "proxy_and_trust", lambda *_: {})
     gateway = GatewayConnection(**dict.fromkeys((field.name for field in fields(GatewayConnection)), "pool"))
     changes = environment.prepare(Mock(data_directory=str(tmp_path)), gateway, {}, "alice", "all")
     assert changes.applied_to({})["AZURE_CORE_COLLECT_TELEMETRY"] == "false"
@@ -74,7 +74,7 @@ def test_az_sends_no_telemetry_from_any_directory(tmp_path: Path, monkeypatch: p
 
 def test_az_uses_bicep_only_if_it_is_on_the_path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(environment, "principal_credentials", lambda *_: ISSUED)
-    monkeypatch.setattr(environment, "_proxy_and_trust", lambda *_: {})
+    monkeypatch.setattr(environment, "proxy_and_trust", lambda *_: {})
     gateway = GatewayConnection(**dict.fromkeys((field.name for field in fields(GatewayConnection)), "pool"))
 
     def options(**inherited: str) -> list[str | None]:
@@ -102,7 +102,7 @@ def test_az_uses_bicep_only_if_it_is_on_the_path(tmp_path: Path, monkeypatch: py
 )
 def test_variables_that_prevent_the_sign_in_are_removed(name, value, has_az, is_kept, tmp_path, monkeypatch):
     monkeypatch.setattr(environment, "principal_credentials", lambda *_: ISSUED)
-    monkeypatch.setattr(environment, "_proxy_and_trust", lambda *_: {})
+    monkeypatch.setattr(environment, "proxy_and_trust", lambda *_: {})
     if has_az:
         (tmp_path / "az").touch(mode=0o700)
     gateway = GatewayConnection(**dict.fromkeys((field.name for field in fields(GatewayConnection)), "pool"))
@@ -115,7 +115,7 @@ def test_only_the_most_recently_used_profiles_are_retained(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(environment, "principal_credentials", lambda *_: ISSUED)
-    monkeypatch.setattr(environment, "_proxy_and_trust", lambda *_: {})
+    monkeypatch.setattr(environment, "proxy_and_trust", lambda *_: {})
     monkeypatch.setattr("hsm_pool.limits.CLIENT_PROFILES_MAX", 2)
     gateway = GatewayConnection(**dict.fromkeys((field.name for field in fields(GatewayConnection)), "pool"))
     clients = tmp_path / "cloud-clients"

@@ -198,7 +198,7 @@ def test_an_interrupted_request_is_not_replayed(running):
 @pytest.mark.parametrize(
     ("request_bytes", "expected"),
     [
-        (b"GET http://kv.vault.azure.net/ HTTP/1.1\r\n\r\n", 400),
+        (b"GET http://kv.vault.azure.net/ HTTP/1.1\r\n\r\n", 403),
         (b"CONNECT kv.vault.azure.net HTTP/1.1\r\n\r\n", 400),
         (b"CONNECT kv.vault.azure.net:99999 HTTP/1.1\r\n\r\n", 400),
         (b"CONNECT \x1b[2J:443 HTTP/1.1\r\n\r\n", 400),

@@ -16,12 +16,9 @@ import click
 from hsm_pool import limits
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.client.azure.proxy_settings import Proxy, ProxySettings, https_variable
-from hsm_pool.cloud.programs import network_variables
 from hsm_pool.cloud.routing import routes
 from hsm_pool.cloud.routing.private_network import Origin, credential_file
 from hsm_pool.node.process_control.processes import bound_to_parent
-
-_LOOPBACK_NAMES = ("localhost", "127.0.0.1")
 
 
 def _validate_network(_context: click.Context, _option: click.Parameter, value: str) -> str:
@@ -59,42 +56,19 @@ def check_region(directory: Path, region: str) -> None:
 
 
 def inherited_proxies(
-    directory: Path, allowed_hosts: tuple[str, ...], *, isolate: bool
+    directory: Path, allowed_hosts: tuple[str, ...], *, with_http: bool
 ) -> ProxySettings | None:
     """Return the user's proxies if the command's gateway needs them to reach the allowed hosts."""
-    settings = ProxySettings.inherit(os.environ, with_http=isolate)
+    settings = ProxySettings.inherit(os.environ, with_http=with_http)
     patterns = _all_allowed_hosts(directory, allowed_hosts)
     if not patterns:
         return None
     if settings.https_url and not Proxy.parse(settings.https_url):
         problem = f"{https_variable(os.environ)} must have the form http://[USER:PASSWORD@]HOST:PORT"
         echo(f"mhsm: the gateway connects to allowed hosts directly, because {problem}", err=True)
-    if not Proxy.parse(settings.http_url) or _allows_http_proxy(directory, allowed_hosts):
+    if not Proxy.parse(settings.http_url):
         settings = replace(settings, http_url="")
     return settings if settings.https_url or settings.http_url else None
-
-
-def isolated_variables(
-    directory: Path, allowed_hosts: tuple[str, ...], gateway_url: str, proxies: ProxySettings | None
-) -> dict[str, str]:
-    """Return the proxy variables that ``--isolate`` changes: none if the program may use its proxy itself."""
-    if _allows_http_proxy(directory, allowed_hosts):
-        return {}
-    return network_variables.for_isolation(gateway_url, proxies)
-
-
-def _allows_http_proxy(directory: Path, allowed_hosts: tuple[str, ...]) -> bool:
-    """Return whether a pattern names the proxy for plain HTTP with its port, so that isolation relays it."""
-    proxy = Proxy.parse(ProxySettings.inherit(os.environ, with_http=True).http_url)
-    if proxy is None:
-        return False
-    patterns = [
-        pattern
-        for pattern in _all_allowed_hosts(directory, allowed_hosts)
-        if pattern.endswith(f":{proxy.port}")
-    ]
-    names = _LOOPBACK_NAMES if proxy.host in _LOOPBACK_NAMES else (proxy.host,)
-    return any(routes.is_allowed(name, proxy.port, patterns) for name in names)
 
 
 def _all_allowed_hosts(directory: Path, allowed_hosts: tuple[str, ...]) -> tuple[str, ...]:
@@ -110,12 +84,14 @@ def own_gateway(
     origin: Origin | None,
     region: str = "",
     proxies: ProxySettings | None = None,
+    source: str = "",
 ) -> Iterator[str]:
     """Start a separate gateway proxy for this one command, and yield its URL.
 
     This proxy lets the program connect to ``allowed_hosts`` as well as to the pool. The pool's shared proxy
     is not changed, so programs that use the shared proxy still cannot reach those hosts. The proxy proves
     ``origin`` when the program signs in, prefers ``region``, and reaches allowed hosts through ``proxies``.
+    It connects to the pool from the address ``source``.
     """
     with (
         socket.create_server(("127.0.0.1", 0), backlog=limits.GATEWAY_TUNNELS_MAX) as listener,
@@ -123,8 +99,9 @@ def own_gateway(
     ):
         url = f"http://127.0.0.1:{listener.getsockname()[1]}"
         command = routes.gateway_command(listener, directory / routes.FILE, allowed_hosts, origin)
+        command += [f"--region={region}", f"--proxies={settings.fileno()}", f"--source={source}"]
         process = subprocess.Popen(
-            bound_to_parent([*command, f"--region={region}", f"--proxies={settings.fileno()}"]),
+            bound_to_parent(command),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,

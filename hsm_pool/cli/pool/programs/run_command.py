@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import ctypes
 import os
-import shutil
 import signal
-import subprocess
 import time
 import uuid
 from collections.abc import Callable, Mapping, Sequence
@@ -18,40 +15,27 @@ from typing import Final
 import click
 from click.core import ParameterSource
 
-from hsm_pool.cli.common.exit_codes import UNREACHABLE, fail
+from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.options import EXISTING_FILE, data_directory_option
-from hsm_pool.cli.common.programs import hint_for_file
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.cli.pool import cloud_options, strict_options
-from hsm_pool.cli.pool.programs import run_report
+from hsm_pool.cli.pool.programs import child_process, guard, run_report
 from hsm_pool.cli.pool.programs.network_options import (
     check_region,
-    inherited_proxies,
-    isolated_variables,
     network_option,
     origin_of,
-    own_gateway,
 )
 from hsm_pool.cli.pool.programs.temporary_pool import reusable_pool, temporary_pool
 from hsm_pool.client.connection import Connection
-from hsm_pool.cloud.isolation import destinations
 from hsm_pool.cloud.programs import app_settings
 from hsm_pool.cloud.programs.environment import Environment
-from hsm_pool.cloud.routing import rejections, routes
 from hsm_pool.cloud.routing.private_network import Origin
 from hsm_pool.common.audit import run_tags
 from hsm_pool.common.files.atomic_write import write_atomically
 from hsm_pool.data_directory import development_client
-from hsm_pool.node.process_control.processes import with_parent_death_signal
 
-_FORWARDED: Final = frozenset(
-    {signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2}
-)
 _AZ_SIGN_IN_FILES: Final = ("config", "azureProfile.json", "service_principal_entries.json")
-_NOT_EXECUTABLE, _NOT_FOUND, _SIGNALED = 126, 127, 128
-"""The exit codes that a shell uses for a command that cannot be run."""
-_PR_SET_PDEATHSIG: Final = 1
 
 
 @click.command("run", context_settings={"allow_interspersed_args": False})
@@ -73,12 +57,7 @@ _PR_SET_PDEATHSIG: Final = 1
     "that they refer to. Also takes NAME/SLOT, NAME/CONTAINER or a resource id (mhsm help deployments).",
 )
 @cloud_options.allow_host_option("Applies to this command only.")
-@click.option(
-    "--isolate",
-    is_flag=True,
-    help="Run the program in its own network, where it reaches only the pool and the allowed hosts, even if "
-    "it ignores HTTPS_PROXY (mhsm help isolation).",
-)
+@cloud_options.isolate_option
 @network_option
 @click.option(
     "--region",
@@ -120,7 +99,7 @@ def run(
     credential: str,
     app: str | None,
     allowed_hosts: tuple[str, ...],
-    isolate: bool,
+    isolate: bool | None,
     network: str,
     region: str | None,
     access_report: bool,
@@ -138,9 +117,8 @@ def run(
         option = "--strict-except" if strict is None else "--strict" if strict else "--no-strict"
         raise click.UsageError(f"{option} needs --temporary; for a permanent pool, use mhsm up {option}")
     _check_sign_in(identity, app, credential)
-    if isolate:
-        _check_isolated_hosts(allowed_hosts)
-    _check_executable(command[0])
+    guard.check_hosts(allowed_hosts, isolate)
+    child_process.check_executable(command[0])
     delivery = None
     if access_report or access_output or access_check:
         from hsm_pool.cli.access.report_commands import Delivery  # slow to import
@@ -162,36 +140,29 @@ def run(
         origin = origin_of(directory, network)
         if region is not None:
             check_region(directory, region)
-        proxies = inherited_proxies(directory, allowed_hosts, isolate=isolate)
-        if allowed_hosts or origin or region or proxies:
-            url = stack.enter_context(own_gateway(directory, allowed_hosts, origin, region or "", proxies))
-            endpoint = url + routes.MANAGED_IDENTITY_PATH if origin else gateway.identity_endpoint
-            gateway = replace(gateway, proxy_url=url, identity_endpoint=endpoint)
+        reachable = stack.enter_context(
+            guard.open_network(directory, gateway, allowed_hosts, isolate, origin, region or "")
+        )
+        gateway = reachable.gateway
         changes = cloud_options.prepare_environment(
             connection, gateway, principal, credential, "", app or identity, as_app=bool(app)
         )
         changes = _with_origin(changes, origin) if origin else changes
         resolving_ms = time.time_ns() // 1_000_000  # resolving Key Vault references needs a role too
         variables = _variables(changes, identity, app_settings.readers(connection, gateway))
-        # Blocked before a thread starts, so that only _run receives them.
-        mask = signal.pthread_sigmask(signal.SIG_BLOCK, {*_FORWARDED, signal.SIGCHLD})
-        if isolate:
-            variables |= isolated_variables(directory, allowed_hosts, gateway.proxy_url, proxies)
-            _isolate(stack, directory, gateway.proxy_url, allowed_hosts, origin, region or "")
-        else:
-            _watch_gateway(stack, gateway.proxy_url)
+        guarded = guard.set_up(stack, reachable)
         if not (seed_file and (azure_policy or _has_policies(connection))):
             seed_findings = ()
         elif not reuse:
             seed_findings = run_report.findings_so_far(connection)
         began_ms = time.time_ns() // 1_000_000
         run_id = run_tags.new_id()
-        code = _run(command, run_tags.tagged(variables, run_id), {signal.Signals(number) for number in mask})
+        code = guarded.run(command, run_tags.tagged(variables, run_id))
         cloud_options.report_recorded_types(connection, began_ms)
         if (principal, credential) == (development_client.NAME, "all") and not (identity or app):
             run_report.warn_of_dropped_selector(connection, began_ms, run_id)
         _print_findings(run_report.summarize_findings(connection, began_ms, run_id, seed_findings))
-        if 0 < code < _SIGNALED:
+        if child_process.is_failure(code):
             run_report.explain_denials(connection, began_ms, run_id, network, temporary=temporary)
         if delivery:
             signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
@@ -213,20 +184,6 @@ def _check_pool_options(context: click.Context, *, temporary: bool) -> None:
             raise click.UsageError(f"--{parameter.replace('_', '-')} needs --temporary; {advice}")
 
 
-def _check_isolated_hosts(allowed_hosts: tuple[str, ...]) -> None:
-    try:
-        destinations.check_patterns(allowed_hosts)
-    except ValueError as error:
-        raise click.BadParameter(str(error), param_hint="'--allow-host'") from None
-
-
-def _check_executable(program: str) -> None:
-    if shutil.which(program) is None:
-        exists = "/" in program and Path(program).exists()
-        problem, code = ("not executable", _NOT_EXECUTABLE) if exists else ("command not found", _NOT_FOUND)
-        fail(f"{program}: {problem}", hint_for_file(program), code)
-
-
 def _check_sign_in(identity: str | None, app: str | None, credential: str) -> None:
     cloud_options.check_identity(identity)
     cloud_options.check_identity(app, "--app")
@@ -240,8 +197,8 @@ def _variables(
     variables = changes.applied_to(os.environ)
     if changes.app:
         settings = app_settings.AppSettings(**changes.app)
-        return app_settings.apply(settings, variables, changes.variables, reader_for, _warn)
-    return app_settings.resolve(variables, reader_for(identity), _warn) if identity else variables
+        return app_settings.apply(settings, variables, changes.variables, reader_for, guard.report)
+    return app_settings.resolve(variables, reader_for(identity), guard.report) if identity else variables
 
 
 def _with_origin(changes: Environment, origin: Origin) -> Environment:
@@ -261,32 +218,6 @@ def _with_origin(changes: Environment, origin: Origin) -> Environment:
     return replace(changes, variables={**changes.variables, "AZURE_CONFIG_DIR": str(separate)})
 
 
-def _watch_gateway(stack: ExitStack, proxy_url: str) -> None:
-    try:
-        stack.enter_context(rejections.report_rejections(proxy_url, _warn))
-    except OSError:
-        fail(f"the gateway at {proxy_url} does not respond", "mhsm status", UNREACHABLE)
-
-
-def _isolate(
-    stack: ExitStack,
-    directory: Path,
-    proxy_url: str,
-    allowed_hosts: tuple[str, ...],
-    origin: Origin | None,
-    region: str,
-) -> None:
-    """Move this thread, and so the program that it starts, into an isolated network, or exit on error."""
-    from hsm_pool.cloud.isolation import namespaces, network  # slow to import
-
-    try:
-        namespaces.acquire_privileges()  # must precede the first thread
-        _watch_gateway(stack, proxy_url)  # its thread stays outside
-        stack.enter_context(network.isolated(directory, proxy_url, allowed_hosts, _warn, origin, region))
-    except namespaces.IsolationFailed as error:
-        fail(f"--isolate {error}", f"{error.advice}\nmhsm help isolation".strip())
-
-
 def _has_policies(connection: Connection) -> bool:
     """Return whether the seed may have caused policy findings, which precede the program's start."""
     from hsm_pool.seed import policies  # slow to import
@@ -298,49 +229,3 @@ def _print_findings(lines: list[str]) -> None:
     if lines:
         with suppress(OSError):
             echo(f"mhsm: {lines[0]}", *lines[1:], err=True)
-
-
-def _warn(message: str) -> None:
-    with suppress(OSError):
-        echo(f"mhsm: {message}", err=True)
-
-
-def _run(command: Sequence[str], variables: Mapping[str, str], mask: set[signal.Signals]) -> int:
-    """Run a command with the given signal mask, forward signals to it, and return its exit code."""
-    parent = os.getpid()
-    prctl = ctypes.CDLL(None).prctl
-
-    def prepare_child() -> None:
-        # setpriv asks for this signal too late if mhsm run is killed while setpriv starts. The supervisor's
-        # guard cannot be used, because its shell would drop variables with names such as Logging:Level.
-        prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL))
-        if os.getppid() != parent:
-            os._exit(_NOT_EXECUTABLE)
-        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
-
-    signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # an ignored SIGCHLD would discard the exit code
-    child = subprocess.Popen(
-        with_parent_death_signal(command),
-        executable=shutil.which("setpriv"),  # an app's settings may replace PATH
-        env=variables,
-        close_fds=False,
-        preexec_fn=prepare_child,  # noqa: PLW1509 - it takes no lock that another thread could hold
-    )
-    while True:
-        received = signal.sigwaitinfo({*_FORWARDED, signal.SIGCHLD})
-        if received.si_signo == signal.SIGCHLD:
-            code = child.poll()
-            if code is not None:
-                return code if code >= 0 else _SIGNALED - code
-        elif not _reached_the_child(received):
-            os.kill(child.pid, received.si_signo)
-
-
-def _reached_the_child(received: signal.struct_siginfo) -> bool:
-    """Return whether a signal came from the terminal, and so was also delivered to the child process.
-
-    A terminal sends its signals to the whole process group. Forwarding such a signal would deliver it twice,
-    and many programs treat a second Ctrl-C as a request to abort at once.
-    """
-    from_kernel = received.si_code > 0
-    return from_kernel and received.si_signo in {signal.SIGINT, signal.SIGQUIT}

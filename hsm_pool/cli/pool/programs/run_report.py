@@ -36,7 +36,6 @@ from hsm_pool.client.connection import Connection, NoClient, NoConnection
 from hsm_pool.cloud.routing import routes
 from hsm_pool.common import timestamps
 from hsm_pool.common.azure.compat_rules import (
-    BACKUP_OUTSIDE_STORE,
     EXCLUDED_REGION,
     LOST_CHANGES,
     PLACEHOLDER,
@@ -59,7 +58,6 @@ _PAUSED: Final = "T"
 """The state of a process after SIGSTOP."""
 _FINDINGS_BYTES_MAX: Final = 4 * 1024 * 1024
 _SHOWN_NOTICES: Final = (
-    BACKUP_OUTSIDE_STORE.name,
     PLACEHOLDER.name,
     EXCLUDED_REGION.name,
     LOST_CHANGES.name,

@@ -20,7 +20,7 @@ from hsm_pool.tools.chaos.run import _Run
 from hsm_pool.tools.chaos.workloads.program import Program
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_hedging")]
-PLAN = Plan(("program",), (), program="true", seed=1)
+PLAN = Plan(("program",), (), program="true", seed=1, isolate=False)
 
 
 def get_key(target, name="absent", partition=0):

@@ -248,14 +248,14 @@ def test_sleep_that_cannot_be_observed_is_not_checked():
 @pytest.mark.slow
 def test_a_program_that_fails_at_once_has_run_once(target, monkeypatch):
     monkeypatch.setattr(PoolUnderTest, "mhsm", returning({}))
-    messages = []
-    plan = Plan(("program",), (), program='echo "$AZURE_TENANT_ID"; exit 3')
-    result = run(plan, target.directory, say=messages.append)
+    plan = Plan(("program",), (), program='echo "$AZURE_TENANT_ID"; exit 3', isolate=False)
+    result = run(plan, target.directory)
     assert result.reasons == ["failed program: exit code 3\nadfs", result.failed_run_summary]
     assert result.failed_run_summary.startswith("run 1 of the program began at ")
     assert (result.verdict, result.counted) == (Verdict.INVALID, "1 runs of the program, 0 faults")
     assert "leaked secrets" in result.not_checked
-    assert messages[0].startswith("warning: this pool has no gateway")
+    with pytest.raises(PlanRefused, match="pass --no-isolate"):
+        run(replace(plan, isolate=None), target.directory)
     with pytest.raises(PlanRefused, match="need a pool with a gateway"):
         run(replace(plan, isolate=True), target.directory)
 

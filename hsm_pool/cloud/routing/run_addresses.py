@@ -1,4 +1,4 @@
-"""Tells the pool which hosts an isolated run allows, so that it contacts no others for that run.
+"""Tells the pool which hosts a run allows, so that a backup job of that run may contact them.
 
 A run that allows hosts writes their patterns to a file that is named after its source address.
 """
@@ -15,16 +15,14 @@ from typing import Final
 from hsm_pool.cloud.routing import routes
 from hsm_pool.common.azure.isolated_addresses import PREFIX
 
-_WITHOUT_HOSTS: Final = f"{PREFIX}0.1"
-"""The address that all runs without ``--allow-host`` share. It never has a file."""
 _ATTEMPTS: Final = 100
 
 
 @contextmanager
 def register(directory: Path, patterns: Sequence[str]) -> Iterator[str]:
-    """Yield the source address of a new run. ``directory`` is the first pool's data directory."""
+    """Yield the source address of a new run, or "" if it needs none. ``directory`` is the first pool's."""
     if not patterns:
-        yield _WITHOUT_HOSTS
+        yield ""
         return
     address = _reserve(directory)
     file = _file(directory, address)
@@ -37,7 +35,9 @@ def register(directory: Path, patterns: Sequence[str]) -> Iterator[str]:
 
 
 def allowed_hosts(directory: Path, address: str) -> list[str]:
-    """Return the patterns of the run with this source address. A run that has ended has none."""
+    """Return the patterns of the run with this source address. Any other caller has none."""
+    if not address.startswith(PREFIX):
+        return []
     try:
         return _file(directory, address).read_text(encoding="ascii").split()
     except FileNotFoundError:

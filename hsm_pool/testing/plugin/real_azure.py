@@ -1,0 +1,112 @@
+"""Stops the test process's requests to the real Azure, and fails the test that sent them."""
+
+from __future__ import annotations
+
+import errno
+import os
+import re
+import sys
+from collections.abc import Generator, Sequence
+from contextlib import suppress
+from fnmatch import fnmatchcase
+from pathlib import Path
+from typing import Any, Final
+
+import pytest
+
+from .running import host_name
+
+OPTION: Final = "mhsm_allow_real_azure"
+_SIMULATED: Final = re.compile(
+    r"(.*\.)?((vault|managedhsm)\.azure\.net|login\.microsoftonline\.com|management\.azure\.com"
+    r"|graph\.microsoft\.com)"
+)
+"""As in the gateway, these hosts cannot be allowed. This package cannot import the simulator's list."""
+_OTHER: Final = re.compile(
+    r"(.*\.)?(azure\.(com|net|cn|us)|windows\.net|microsoftonline\.(com|us|de|cn)|usgovcloudapi\.net"
+    r"|chinacloudapi\.cn|microsoftazure\.de|login\.microsoft\.com|(dod-)?graph\.microsoft\.(us|de)"
+    r"|azconfig\.io|azurecr\.io|azurewebsites\.net)"
+)
+_METADATA_ADDRESS: Final = "169.254.169.254"
+_ISOLATION_MARK: Final = b"# mhsm run --isolate"
+"""Starts /etc/hosts in a network in which Azure's host names lead to the pool."""
+_LOOKUPS: Final = frozenset({"socket.getaddrinfo", "socket.gethostbyname"})
+_SEND: Final = "http.client.send"
+_TUNNEL: Final = re.compile(rb"CONNECT ([A-Za-z0-9._-]{1,254}):")
+_PROXY_VARIABLES: Final = ("https_proxy", "HTTPS_PROXY", "all_proxy", "ALL_PROXY")
+
+
+class RealAzureRequest(RuntimeError):
+    """It is not an OSError, so that clients do not retry the request."""
+
+
+class Guard:
+    """A pytest plugin. Create it before the pool changes the proxy variables, and then call :meth:`start`."""
+
+    def __init__(self, config: pytest.Config, allowed_hosts: Sequence[str], *, is_proxied: bool) -> None:
+        self._config = config
+        self._allowed = [pattern.lower().partition(":")[0] for pattern in allowed_hosts]
+        self._advice = "To use the simulator, set the ini option mhsm_proxy = true or pass --mhsm-proxy"
+        if is_proxied or "MHSM_GATEWAY_URL" in os.environ:
+            self._advice = "The client ignores the gateway in HTTPS_PROXY, so use mhsm run --isolate"
+        self._outside_proxies = {_authority(os.environ.get(name, "")) for name in _PROXY_VARIABLES}
+        self._outside_proxies.discard(_authority(os.environ.get("MHSM_GATEWAY_URL", "")))
+        self._events: set[str] = set()
+        self._unreported: dict[str, None] = {}
+
+    def start(self) -> None:
+        if self._events or self._config.getini(OPTION) or _is_isolated():
+            return
+        self._events.update(_LOOKUPS, [_SEND])
+        self._config.pluginmanager.register(self)
+        self._config.add_cleanup(self._events.clear)  # an audit hook cannot be removed
+        sys.addaudithook(self._audit)
+
+    def _audit(self, event: str, arguments: tuple[Any, ...]) -> None:
+        if event not in self._events:
+            return
+        host = self._tunneled_host(*arguments) if event == _SEND else host_name(arguments[0])
+        host = host.lower().rstrip(".")
+        if host == _METADATA_ADDRESS:  # credential chains probe it, and continue if it is unreachable
+            raise OSError(errno.ENETUNREACH, f"the metadata address needs the ini option {OPTION} = true")
+        if self._is_blocked(host):
+            message = (
+                f"A request to {host} was stopped, because it would reach the real Azure. {self._advice}. "
+                f"To permit such requests, set the ini option {OPTION} = true (mhsm help pytest)."
+            )
+            self._unreported[message] = None
+            raise RealAzureRequest(message)
+
+    def _tunneled_host(self, connection: Any, data: object) -> str:
+        """Return the host that a client requests from the user's own proxy, which then resolves the name."""
+        tunnel = _TUNNEL.match(data) if isinstance(data, bytes) else None
+        if tunnel and f"{connection.host}:{connection.port}".lower() in self._outside_proxies:
+            return tunnel[1].decode()
+        return ""
+
+    def _is_blocked(self, host: str) -> bool:
+        is_allowed = any(fnmatchcase(host, pattern) for pattern in self._allowed)
+        return bool(_SIMULATED.fullmatch(host) or (_OTHER.fullmatch(host) and not is_allowed))
+
+    @pytest.hookimpl(hookwrapper=True)
+    def pytest_runtest_makereport(self) -> Generator[None, Any, None]:
+        """Also fail a test whose code has caught the error, or got it in another thread."""
+        report = (yield).get_result()
+        messages, self._unreported = list(self._unreported), {}
+        if messages and not report.failed:
+            report.outcome, report.longrepr = "failed", "\n".join(messages)
+            vars(report).pop("wasxfail", None)
+        elif messages and messages[0] not in report.longreprtext:
+            report.sections.append(("mhsm", "\n".join(messages)))
+
+
+def _authority(proxy_url: str) -> str:
+    """Return a proxy's HOST:PORT."""
+    address = proxy_url.strip().rpartition("://")[2].rpartition("@")[2].rstrip("/").lower()
+    return address if ":" in address else f"{address}:80"
+
+
+def _is_isolated() -> bool:
+    with suppress(OSError):
+        return Path("/etc/hosts").read_bytes().startswith(_ISOLATION_MARK)
+    return False
