@@ -203,12 +203,10 @@ def _split_names(given: tuple[str, ...]) -> tuple[str, ...]:
     "principal",
     metavar="NAME",
     callback=cloud_options.validate_principal,
-    help="Give the program the variables of mhsm run --as NAME, instead of those of mhsm env.",
+    help="Sign the program in as this principal, as mhsm run --as does.",
 )
-@click.option(
-    "--isolate", is_flag=True, help="Run the program in its own network, as mhsm run --isolate does."
-)
-@cloud_options.allow_host_option("Needs --isolate.")
+@cloud_options.isolate_option
+@cloud_options.allow_host_option("Applies to the program.")
 @click.option("--output", type=click.Path(path_type=Path), help="New directory for the report.")
 @click.option("--list", "listed", is_flag=True, help="List the workloads and faults.")
 @click.option("--judge", type=EXISTING_FILE, help="Only check the recorded history of an earlier run.")
@@ -240,7 +238,7 @@ def chaos(
     name: str | None,
     seed_file: Path | None,
     principal: str,
-    isolate: bool,
+    isolate: bool | None,
     allowed_hosts: tuple[str, ...],
     output: Path | None,
     listed: bool,
@@ -253,7 +251,8 @@ def chaos(
     run was inconclusive ("unknown"), and 8 if the command itself failed. With --json, the last line contains
     the verdict.
     """
-    os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # connections break here; before the first use of gRPC
+    # Connections break here. This precedes the first use of gRPC, and the program does not inherit it.
+    os.putenv("GRPC_VERBOSITY", os.environ.get("GRPC_VERBOSITY", "NONE"))
     from hsm_pool.tools.chaos.hosts import NoHosts
     from hsm_pool.tools.chaos.plan import (
         ALL,
@@ -265,7 +264,7 @@ def chaos(
         PlanRefused,
     )
 
-    if (listed or judge) and any((name, seed_file, principal, isolate, allowed_hosts)):
+    if (listed or judge) and any((name, seed_file, principal, isolate is not None, allowed_hosts)):
         raise click.UsageError(
             "--name, --seed-file, --as, --isolate and --allow-host need a run; omit --list and --judge"
         )

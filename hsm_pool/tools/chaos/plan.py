@@ -66,10 +66,9 @@ class Plan:
             Each pause lasts 1 to 3 times this many seconds.
         name: The name of a new pool's Managed HSM.
         seed_file: A seed file to apply to a new pool.
-        principal: The principal that the program signs in as. It then gets exactly the variables of
-            ``mhsm run``.
-        isolate: Whether the program runs in its own network, as with ``mhsm run --isolate``.
-        allowed_hosts: Patterns of the other hosts that an isolated program may reach.
+        principal: The principal that the program signs in as, if it is not the development client.
+        isolate: True for ``mhsm run --isolate``, and False for ``--no-isolate``.
+        allowed_hosts: Patterns of the other hosts that the program may reach.
         overlap: Whether faults come in pairs. The second begins while the first is active, or while the pool
             recovers from it.
         auto_heal: Whether the controller of a new pool replaces a lost disk. Otherwise an operator does.
@@ -90,7 +89,7 @@ class Plan:
     name: str = ""
     seed_file: Path | None = None
     principal: str = ""
-    isolate: bool = False
+    isolate: bool | None = None
     allowed_hosts: tuple[str, ...] = ()
     overlap: bool = False
     auto_heal: bool = True
@@ -107,12 +106,12 @@ class Plan:
             raise PlanRefused("a second region needs a pool on one machine, so omit --hosts")
         if ("program" in self.workloads) != bool(self.program):
             raise PlanRefused("the 'program' workload and a program to run must be given together")
-        if (self.principal or self.isolate) and not self.program:
-            raise PlanRefused("--as and --isolate need --program")
-        if self.allowed_hosts and not self.isolate:
-            raise PlanRefused("--allow-host needs --isolate; without it, the program reaches all other hosts")
-        if self.hosts and (self.pool_options() or self.program_options()):
-            raise PlanRefused("--name, --seed-file, --as and --isolate cannot be combined with --hosts")
+        if self.program_options() and not self.program:
+            raise PlanRefused("--as, --allow-host, --isolate and --no-isolate need --program")
+        if self.hosts and self.pool_options():
+            raise PlanRefused("--name and --seed-file cannot be combined with --hosts")
+        if self.hosts:
+            self.check_without_gateway()
         for name, value, maximum in (
             ("seconds", self.seconds, SECONDS_MAX),
             ("every_seconds", self.every_seconds, SECONDS_MAX),
@@ -160,19 +159,27 @@ class Plan:
         return options
 
     def program_options(self) -> list[str]:
-        """Return the user's options for ``mhsm run``."""
+        """Return the options for ``mhsm run``."""
         options = [f"--allow-host={pattern}" for pattern in self.allowed_hosts]
         if self.principal:
             options.append(f"--as={self.principal}")
-        if self.isolate:
-            options.append("--isolate")
+        if self.isolate is not None:
+            options.append("--isolate" if self.isolate else "--no-isolate")
         return options
 
-    def run_options(self) -> list[str]:
-        """Return all options for ``mhsm run``. Unless the program is isolated, it reaches any host."""
-        if self.isolate:
-            return self.program_options()
-        return [*self.program_options(), "--allow-host=*"]
+    run_options = program_options
+
+    def check_without_gateway(self) -> None:
+        """Raise PlanRefused unless the run suits a pool without a gateway, which nothing can guard."""
+        if self.principal or self.isolate or self.allowed_hosts:
+            raise PlanRefused(
+                "--as, --allow-host and --isolate need a pool with a gateway (mhsm help gateway)"
+            )
+        if self.program and self.isolate is None:
+            raise PlanRefused(
+                "this pool has no gateway, so the program could reach the real Azure; "
+                "to run it anyway, pass --no-isolate"
+            )
 
     def command(self, pool: Path | None = None) -> str:
         """Return the command that repeats the run, on the pool in the data directory ``pool`` if given."""

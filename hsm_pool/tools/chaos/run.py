@@ -172,8 +172,7 @@ class _Run:
             replay_command=plan.command(existing),
             program=plan.program,
             stop=self._stop,
-            principal=plan.principal,
-            run_options=plan.run_options(),
+            run_options=plan.program_options(),
         )
         self._workloads = [WORKLOADS[name](self._context) for name in plan.workloads]
         self._names = list(plan.workloads)
@@ -205,10 +204,8 @@ class _Run:
         self._check_regions()
         self._pool.faults_overlap = self._plan.overlap
         faults = self._usable_faults()
-        if self._plan.program and not self._pool.connection.gateway:
-            if self._plan.program_options():
-                raise PlanRefused("--as and --isolate need a pool with a gateway (mhsm help gateway)")
-            self._say("warning: this pool has no gateway, so the program's production URLs go to Azure")
+        if not self._pool.connection.gateway:
+            self._plan.check_without_gateway()
         with ExitStack() as stack:
             for workload in self._workloads:
                 stack.callback(workload.close)

@@ -33,8 +33,6 @@ class WorkloadContext:
     """Set when the load ends."""
     healing: threading.Event = field(default_factory=threading.Event)
     """Set between the end of a fault and the pool's recovery."""
-    principal: str = ""
-    """The principal that the program signs in as, if one was chosen."""
     run_options: Sequence[str] = ()
     """The options of the ``mhsm run`` that runs the program."""
 
