@@ -25,9 +25,9 @@ while True:
             client.sendall(b"HTTP/1.0 200 OK\\r\\n\\r\\nstand-in")
 """
 _SETUP = f"""
-cd "$directory"
+cd {{directory}}
 mkfifo listening
-setpriv --pdeathsig KILL unshare --net "$python" -c "$server" received >listening &
+setpriv --pdeathsig KILL unshare --net {{server}} >listening &
 read -r _ <listening
 ip link add uplink type veth peer name azure netns $!
 ip address add 192.0.2.1/24 dev uplink
@@ -53,6 +53,11 @@ WITHOUT_LANDLOCK = (sys.executable, "-c", _DENY, "landlock_create_ruleset")
 WITHOUT_NAMESPACES_TOO = (sys.executable, "-c", _DENY, "landlock_create_ruleset unshare")
 
 
+def command(log: Path) -> list[str]:
+    """Return the stand-in's command. It logs each connection before it responds, so no request is missed."""
+    return [sys.executable, "-c", _SERVER, str(log)]
+
+
 class ConnectedMachine(Machine):
     def received(self) -> set[str]:
         """Return the ADDRESS:PORT of each connection to the stand-in since the last call."""
@@ -64,9 +69,9 @@ class ConnectedMachine(Machine):
 
 @contextmanager
 def connected_machine(directory: Path, *, as_root: bool = False) -> Iterator[ConnectedMachine]:
-    """The stand-in logs each connection before it responds, so a client that waits is never missed."""
     (directory / "received").touch()
-    variables = {"directory": str(directory), "python": sys.executable, "server": _SERVER}
-    setup = "".join(f"{name}={shlex.quote(value)}\n" for name, value in variables.items()) + _SETUP
+    setup = _SETUP.format(
+        directory=shlex.quote(str(directory)), server=shlex.join(command(directory / "received"))
+    )
     with unprivileged_machine(setup, as_root=as_root) as enter:
         yield ConnectedMachine([*enter, f"--wd={directory}"], directory)

@@ -15,10 +15,10 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.support import docker, grpc_examples, podman, tutorials
+from tests.support import azure_stand_in, docker, grpc_examples, podman, tutorials
 from tests.support.azure_programs import documented_program
 from tests.support.container_engine import Engine
-from tests.support.kernel import needs_mounts
+from tests.support.kernel import needs_landlock, needs_mounts
 from tests.support.running_pool import ROOT, until
 from tests.upgrade.released import VERSION_1_0, NoHistory, unpack
 
@@ -140,6 +140,36 @@ def test_a_failed_start_is_reported_in_a_few_lines(engine: Engine, option: str, 
     assert cause in result.stderr
     assert "Traceback" not in result.stderr
     assert len(result.stderr.splitlines()) <= 6, result.stderr
+
+
+@needs_landlock
+@pytest.mark.parametrize("user", ["0", "1234"])
+def test_a_program_in_the_container_cannot_reach_azure(engine: Engine, tmp_path: Path, user: str) -> None:
+    """The stand-in for Azure is on the engine's host."""
+    engine.run("ip", "address", "replace", "192.0.2.7/32", "dev", "lo")
+    log = tmp_path / "received"
+    server = engine.run("sh", "-c", '"$@" >/dev/null 2>&1 & echo $!', "sh", *azure_stand_in.command(log))
+    leak = (
+        "for url in https://kv1.vault.azure.net http://kv1.vault.azure.net; do python -c "
+        "'import sys, urllib.request as r; r.build_opener(r.ProxyHandler({})).open(sys.argv[1])' $url; done"
+    )
+    run = (
+        "docker",
+        "run",
+        f"--user={user}",
+        "--add-host=kv1.vault.azure.net:192.0.2.7",
+        IMAGE,
+        "mhsm",
+        "run",
+    )
+    try:
+        guarded = engine.run(*run, "--temporary", "sh", "-c", leak, check=False)
+        assert "mhsm: direct connections to ports 80 and 443 were blocked" in guarded.stderr
+        assert not log.exists()
+        engine.run(*run, "--temporary", "--no-isolate", "sh", "-c", leak)
+        assert log.read_text().split() == ["192.0.2.7:443", "192.0.2.7:80"]
+    finally:
+        engine.run("sh", "-c", f"kill {server.stdout}")
 
 
 def test_the_compose_example_runs_and_keeps_its_data(engine: Engine) -> None:
