@@ -17,6 +17,7 @@ import hypothesis
 import pytest
 import structlog
 
+from hsm_pool import limits
 from hsm_pool.client import calls
 from hsm_pool.client.transport import channels, handshakes, hedging
 from hsm_pool.common import logs
@@ -26,6 +27,7 @@ from tests.support.running_pool import (
     CHANNEL_OPTIONS,
     ROOT,
     SECONDS_MIN,
+    WITHOUT_WAITS,
     RunningPool,
     TestOfficer,
     make_officers,
@@ -169,6 +171,8 @@ def make_api_pool(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable
         with contextlib.redirect_stderr(stack.enter_context((directory / "partitions.log").open("w"))):
             logs.configure()
         numbers = itertools.count()
+        # A vault's deletions and certificates would take seconds. tests/integration/compat covers that.
+        stack.enter_context(pytest.MonkeyPatch.context()).setattr(limits, "TRANSITION_SECONDS", 0.0)
 
         def make(**choices: Any) -> InProcessPool:
             pool = InProcessPool(directory / str(next(numbers)), **choices)
@@ -242,7 +246,9 @@ def pool(tmp_path_factory: pytest.TempPathFactory, officers: list[TestOfficer]) 
             pool.await_states(["SERVING"] * 3)
             pool.clear()
         else:
-            pool = _shared_pools["pool"] = RunningPool(tmp_path_factory.mktemp("pool") / "data")
+            pool = _shared_pools["pool"] = RunningPool(
+                tmp_path_factory.mktemp("pool") / "data", options=WITHOUT_WAITS
+            )
             pool.activate(officers, 2)
     return pool
 

@@ -8,7 +8,7 @@ import ssl
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing
-from functools import cached_property
+from functools import cache, cached_property
 from typing import Any, Final
 from urllib.parse import urlencode, urlsplit
 
@@ -28,27 +28,29 @@ Document = dict[str, Any]
 
 
 class CloudClient:
-    """Sends JSON requests with one access token. Each method raises CloudError.
+    """Sends JSON requests as one principal. Each method raises CloudError.
 
-    ``token`` is called before the first request. ``timeout_seconds`` limits each step of a request.
+    ``token`` returns the access token for a resource, such as ``vault.azure.net``. It is called before the
+    first request to that resource. ``timeout_seconds`` limits each step of a request.
     """
 
     def __init__(
-        self, gateway: GatewayConnection, token: Callable[[], str], timeout_seconds: float = _TIMEOUT_SECONDS
+        self,
+        gateway: GatewayConnection,
+        token: Callable[[str], str],
+        timeout_seconds: float = _TIMEOUT_SECONDS,
     ) -> None:
         self.gateway = gateway
-        self._get_token = token
+        self._token = cache(token)
         self._timeout_seconds = timeout_seconds
 
     @classmethod
-    def of_principal(
-        cls, connection: Connection, name: str, resource: str = azure_hosts.RESOURCE_MANAGER
-    ) -> CloudClient:
-        """Return a client that signs in to ``resource`` as with ``mhsm run --as NAME``."""
+    def of_principal(cls, connection: Connection, name: str) -> CloudClient:
+        """Return a client that signs in as with ``mhsm run --as NAME``."""
         if connection.gateway is None:
             raise CloudError("this pool has no gateway")
         gateway = connection.gateway
-        return cls(gateway, lambda: sign_in(gateway, _credentials(connection, name), resource))
+        return cls(gateway, lambda resource: sign_in(gateway, _credentials(connection, name), resource))
 
     @property
     def subscription(self) -> str:
@@ -59,7 +61,8 @@ class CloudClient:
         self, method: str, target: str, body: Any = None, host: str = azure_hosts.RESOURCE_MANAGER
     ) -> Document:
         """Send a request for a path with its query, and return the body of a successful response."""
-        headers = {"Authorization": f"Bearer {self._token}", "Content-Type": "application/json"}
+        token = self._token(azure_hosts.data_plane_domain(host) or host)
+        headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
         content = None if body is None else json.dumps(body, ensure_ascii=False, separators=(",", ":"))
         response = self._send(host, method, target, content, headers)
         if method != "GET":
@@ -86,10 +89,6 @@ class CloudClient:
             link = urlsplit(page[link_field])
             target = f"{link.path}?{link.query}"
         raise CloudError(f"the list has more than {_PAGES_MAX:,} pages")
-
-    @cached_property
-    def _token(self) -> str:
-        return self._get_token()
 
     @cached_property
     def _context(self) -> ssl.SSLContext:
@@ -127,7 +126,7 @@ def sign_in(
     form |= {"grant_type": "client_credentials", "scope": f"https://{resource}/.default"}
     headers = {"Content-Type": "application/x-www-form-urlencoded"}
     target = f"/{gateway.tenant_id}/oauth2/v2.0/token"
-    anonymous = CloudClient(gateway, token=lambda: "", timeout_seconds=timeout_seconds)
+    anonymous = CloudClient(gateway, token=lambda _: "", timeout_seconds=timeout_seconds)
     response = anonymous._send(azure_hosts.LOGIN, "POST", target, urlencode(form), headers)
     return str(response["access_token"])
 

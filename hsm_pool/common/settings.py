@@ -288,9 +288,8 @@ class PartitionSettings:
     external_key_manager: str | None = None
     """The only external key manager allowed, HOST or HOST:PORT. Older settings files lack this field."""
     strict: bool = False
-    """Whether REST requests that break a rule of :mod:`~hsm_pool.common.azure.compat_rules` are rejected."""
     strict_except: tuple[str, ...] = ()
-    """The rules that strict mode does not enforce."""
+    """With ``strict``, the enforced compatibility rules. Use :mod:`~hsm_pool.common.azure.strictness`."""
     testing: bool = False
     """Whether the pool offers the test controls. It is stored at activation and cannot be set afterwards."""
     payment: PaymentSettings | None = None

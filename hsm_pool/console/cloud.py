@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from functools import cached_property
+from functools import cache, cached_property
 from http import HTTPStatus
 from itertools import islice
 from typing import Final
@@ -27,12 +27,13 @@ _AUDITED_READS: Final = ("ListVaults", "ListRoleDefinitions")
 class Cloud:
     """A read-only client for one page. It signs in when it is first used.
 
-    Each method raises CloudError, or PermissionDenied if the console runs with ``--as``: a client certificate
-    cannot sign in to these APIs.
+    Each method raises CloudError, or PermissionDenied if the console runs with ``--as`` or ``--token-file``:
+    these APIs accept neither a client certificate nor a token for Key Vault.
     """
 
     def __init__(self, clients: Clients) -> None:
         self._clients = clients
+        self._token = cache(self._sign_in)
 
     @property
     def exists(self) -> bool:
@@ -42,7 +43,7 @@ class Cloud:
     def resources(self, path: str, api_version: str) -> list[Document]:
         """Return a collection below the subscription."""
         target = f"/subscriptions/{self._gateway.subscription_id}/{path}?api-version={api_version}"
-        token = self._token
+        token = self._token(azure_hosts.RESOURCE_MANAGER)
         with ExitStack() as stack:
             for operation in _AUDITED_READS:
                 stack.enter_context(self._clients.own_reads.in_progress(token_caller(token), operation))
@@ -68,19 +69,16 @@ class Cloud:
 
     @cached_property
     def _client(self) -> CloudClient:
-        return CloudClient(self._gateway, lambda: self._token, _TIMEOUT_SECONDS)
+        return CloudClient(self._gateway, self._token, _TIMEOUT_SECONDS)
 
-    @cached_property
-    def _token(self) -> str:
+    def _sign_in(self, resource: str) -> str:
         gateway = self._gateway
-        if (token := self._clients.read_token()) is not None:
-            return token
         self._clients.require_administrator()
         try:
             credentials = tokens.principal_credentials(self._clients.connection(), ADMINISTRATOR)
         except tokens.NoIssuer as error:
             raise CloudError(str(error)) from None
-        return sign_in(gateway, credentials, timeout_seconds=_TIMEOUT_SECONDS)
+        return sign_in(gateway, credentials, resource, _TIMEOUT_SECONDS)
 
     def _list(self, host: str, target: str, link_field: str) -> list[Document]:
         with _denials():

@@ -111,7 +111,7 @@ def apply(
         try:
             changes += _objects(application, seed, contents, progress)
         except DisallowedByPolicy as denial:
-            with policies.exemption(denial.message) as token, connect(token=token) as exempt:
+            with policies.exemption(denial.message, for_vaults=True) as token, connect(token=token) as exempt:
                 changes += _resume_objects(exempt, seed, contents, progress)
         for assignment in seed.role_assignments:
             with _located(assignment.where):

@@ -100,7 +100,7 @@ class SeededDeployments:
             if not (denial := next((text for text in messages if _POLICY_DENIAL in text), None)):
                 raise
             with self._policies.exemption(f"{template.where}: {denial}") as token:
-                self._converge(template, CloudClient(self._client.gateway, lambda: token))
+                self._converge(template, CloudClient(self._client.gateway, lambda _: token))
 
     def _converge(self, template: Template, client: CloudClient | None = None) -> None:
         deployment = template.deployment

@@ -20,7 +20,7 @@ def converge(connection: Connection, issuers: Sequence[Issuer]) -> list[Change]:
         raise InvalidSeed(
             f"{issuers[0].where}: an issuer needs a pool on one machine with the development issuer"
         )
-    client = CloudClient.of_principal(connection, development_client.NAME, GRAPH)
+    client = CloudClient.of_principal(connection, development_client.NAME)
     return [Change(kind="issuer", name=issuer.url, action=_register(client, issuer)) for issuer in issuers]
 
 

@@ -60,15 +60,17 @@ class SeededPolicies:
                     raise
 
     @contextmanager
-    def exemption(self, denial: str) -> Iterator[str]:
+    def exemption(self, denial: str, *, for_vaults: bool = False) -> Iterator[str]:
         """Yield an access token of the development client whose writes of objects no assignment denies.
+
+        The token is for Resource Manager, unless ``for_vaults`` is true.
 
         Raises:
             VersionsDiffer: The pool, or the partition that took a write, runs release 1.1.
         """
         action = f"{self._client.subscription}/providers/{pool_policy.EXEMPTION_ACTION}"
         try:
-            token = self._client.call("POST", action + QUERY, {})["access_token"]
+            token = self._client.call("POST", action + QUERY, {"for_vaults": for_vaults})["access_token"]
         except CloudError as error:
             if error.status != HTTPStatus.NOT_FOUND:
                 raise

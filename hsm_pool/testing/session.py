@@ -45,7 +45,7 @@ class Settings:
 
     seed_files: Sequence[Path] = ()
     policy: str = ""
-    strict: bool = False
+    strict: bool | None = None
     strict_except: Sequence[str] = ()
     allowed_hosts: Sequence[str] = ()
     reuse: bool = False

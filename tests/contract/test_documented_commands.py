@@ -30,6 +30,7 @@ OF_OTHERS = {
     "--mhsm-proxy",
     "--mhsm-reuse",
     "--mhsm-strict",
+    "--mhsm-no-strict",
     "--mhsm-strict-except",
     "--basic",
     "--rest",

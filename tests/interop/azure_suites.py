@@ -399,7 +399,7 @@ def main() -> int:
     )
     parser.add_argument("--json", action="store_true", help="print one JSON object")
     parser.add_argument("--kill", type=int, metavar="SEED", help="kill partitions at random meanwhile")
-    parser.add_argument("--strict", action="store_true", default=None, help="run the pools in strict mode")
+    parser.add_argument("--strict", action=argparse.BooleanOptionalAction, help="as for mhsm up")
     parser.add_argument("--strict-except", action="append", default=[], choices=RULES, metavar="RULE")
     given, more = parser.parse_known_args()
     names = groups.get(given.suite, [given.suite])

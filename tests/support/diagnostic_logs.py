@@ -22,7 +22,9 @@ class Logs:
         group = f"{owner.subscription}/resourceGroups/logs"
         body_of(owner.call("PUT", group, PLACED))
         self.account = f"{group}/providers/Microsoft.Storage/storageAccounts/logs"
-        account_id = body_of(owner.call("PUT", self.account, PLACED))["id"]
+        account_id = body_of(owner.call("PUT", self.account, PLACED | {"sku": {"name": "Standard_LRS"}}))[
+            "id"
+        ]
         properties = {"storageAccountId": account_id, "logs": [{"categoryGroup": "audit", "enabled": True}]}
         body_of(owner.call("PUT", self.setting, {"properties": properties}))
 

@@ -13,11 +13,12 @@ from hsm_pool.cloud.resource_manager.first_pool import FirstPool
 from hsm_pool.cloud.sign_in.private_sign_in import PrivateSignIn
 from hsm_pool.cloud.tenant.principals import Caller
 from tests.support.rest_client import RestClient, token_of
+from tests.support.vault_client import whole_vault
 from tests.unit.cloud.resource_manager import Cloud, S
 
 CONTRIBUTOR = "b24988ac-6180-42a0-ab88-20f7382dd24c"
 PLACED = {"location": "westeurope"}
-CLOSED = {**PLACED, "properties": {"enableRbacAuthorization": True, "publicNetworkAccess": "Disabled"}}
+CLOSED = whole_vault(enableRbacAuthorization=True, publicNetworkAccess="Disabled")
 PRIVATE = {"mhsm_private_network": True}
 BLOCKED = "ForbiddenByFirewall"
 _numbers = itertools.count()

@@ -51,11 +51,13 @@ class GatewayClient:
     def call(self, method: str, url: str, body: Any = None) -> Reply:
         """Send an authenticated request. Raises OSError if the gateway rejects the host."""
         management = url.startswith(MANAGEMENT)
-        resource = MANAGEMENT if management else "https://" + urlsplit(url).netloc.partition(".")[2]
+        host = urlsplit(url).netloc
+        resource = f"https://{host.partition('.')[2] if host.endswith('.azure.net') else host}"
         if "?" not in url:
             url += f"?api-version={'2023-07-01' if management else '7.5'}"
         headers = {"Authorization": f"Bearer {self.token(resource)}", "Content-Type": "application/json"}
-        return self.send(method, url, None if body is None else json.dumps(body).encode(), headers)
+        reply = self.send(method, url, None if body is None else json.dumps(body).encode(), headers)
+        return self.call("GET", f"https://{host}{link}") if (link := reply.after_empty_page) else reply
 
     def send(self, method: str, url: str, body: bytes | None = None, headers: Any = ()) -> Reply:
         """Send a request as it is."""

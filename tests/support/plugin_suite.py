@@ -168,11 +168,11 @@ def test_continuous_faults(managed_hsm_chaos):
 def test_a_mistake(key_vault, pytestconfig):
     """The only test that the summary may name."""
     keys = KeyClient(key_vault.url, key_vault.credential)
-    if pytestconfig.getoption("mhsm_strict"):
+    if pytestconfig.getoption("mhsm_no_strict"):
+        keys.create_oct_key("software")
+    else:
         with pytest.raises(HttpResponseError, match="vault-key-types"):
             keys.create_oct_key("software")
-    else:
-        keys.create_oct_key("software")
 
 
 def loopback_only(event, arguments):

@@ -47,7 +47,8 @@ def test_a_child_process():
 
 def test_a_mistake():
     """The only test that the summary may name. It uses no fixture."""
-    KeyClient(VAULT, identity.DefaultAzureCredential()).create_oct_key("software")
+    with pytest.raises(HttpResponseError, match="vault-key-types"):
+        KeyClient(VAULT, identity.DefaultAzureCredential()).create_oct_key("software")
 
 
 def test_the_fixtures_have_production_urls(key_vault, managed_hsm, mhsm_calls):

@@ -21,6 +21,7 @@ from hsm_pool.client import tokens
 from tests.support.ceremony_scripts import restore_blob
 from tests.support.openapi_validation import check_response
 from tests.support.retries import report_retry
+from tests.support.role_tables import GUIDS
 from tests.support.running_pool import RunningPool, TestOfficer, until
 
 DOWNLOAD = "/securitydomain/download"
@@ -46,6 +47,13 @@ class Reply:
     def code(self) -> str:
         """The error code, or "" if the response is not an error."""
         return str(self.value.get("error", {}).get("code", ""))
+
+    @property
+    def after_empty_page(self) -> str:
+        """The path and query of the next page if this one is empty, as a vault's first page is; else ""."""
+        if not isinstance(self.value, dict) or self.value.get("value") != []:
+            return ""
+        return "".join(f"/{rest}" for rest in (self.value.get("nextLink") or "").split("/", 3)[3:])
 
 
 def read_reply(response: http.client.HTTPResponse) -> Reply:
@@ -148,7 +156,7 @@ class RestClient:
     def call(
         self, method: str, path: str, body: Any = None, *, version: str = "7.5", **headers: str
     ) -> Reply:
-        """Send a request with the token; retry it after a 503, and report that."""
+        """Send a request with the token; retry it after a 503, and report that. Skip an empty page."""
 
         def attempt() -> Reply | None:
             reply = self.call_once(method, path, body, version=version, **headers)
@@ -157,7 +165,9 @@ class RestClient:
             report_retry(f"REST {method} after 503")
             return None
 
-        return until(attempt, _SECONDS, f"a response to {method} {path}")
+        reply = until(attempt, _SECONDS, f"a response to {method} {path}")
+        link = reply.after_empty_page
+        return self.call("GET", link, version="", **headers) if link else reply
 
     def call_once(
         self, method: str, path: str, body: Any = None, *, version: str = "7.5", **headers: str
@@ -168,7 +178,7 @@ class RestClient:
         """
         data = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()
         query = f"{'&' if '?' in path else '?'}api-version={version}" if version else ""
-        given = {**self.authorization, **headers}
+        given = {**self.authorization, **({"Content-Type": "application/json"} if data else {}), **headers}
         reply = send(self.port, self._ca_file, method, path + query, data, given, reuse=True)
         if "Host" not in headers:  # the document describes only some of a vault's routes
             check_response(method, path, reply.status, reply.value)
@@ -213,3 +223,9 @@ def download_body(officers: Sequence[TestOfficer], required: int) -> dict[str, A
 def upload_body(key: Reply, azure_file: str, officers: Sequence[TestOfficer]) -> dict[str, str]:
     """Return the body of an upload for the transfer key of a reply."""
     return {"value": restore_blob(azure_file.encode(), officers, key.value["transfer_key"]).decode()}
+
+
+def allow_ekm(pool: RunningPool, name: str = "development") -> None:
+    """Give a principal the role that external key managers need."""
+    with pool.client("administrator") as administrator:
+        administrator.create_role_assignment(token_of(pool, name)["oid"], GUIDS["EKM Administrator"], "/")

@@ -35,15 +35,19 @@ class RestSession:
         host: str = "",
         version: str = API_VERSION,
     ) -> Reply:
-        """Send JSON or bytes, and retry after a 429 or 503 as Azure's clients do."""
+        """Send JSON or bytes, skip an empty page, and retry after a 429 or 503 as Azure's clients do."""
         data = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()
         name = f"{vault}.vault.localhost" if vault else "localhost"
         headers = {**self._authorization, "Host": host or f"{name}:{self._port}"}
+        headers["Content-Type"] = "application/json"
         target = f"{path}{'&' if '?' in path else '?'}api-version={version}"
 
         def attempt() -> Reply | None:
             self._connection.request(method, target, data, headers)
             reply = read_reply(self._connection.getresponse())
+            if link := reply.after_empty_page:
+                self._connection.request("GET", link, None, headers)
+                reply = read_reply(self._connection.getresponse())
             return None if reply.status in {429, 503} else reply
 
         return until(attempt, 60, f"a response to {method} {path}")

@@ -81,7 +81,7 @@ def _read() -> dict[str, frozenset[str]]:
 LISTED: dict[str, frozenset[str]] = _read()
 """The data actions in each role's definition."""
 ALLOWED = LISTED | {"Administrator": LISTED["Administrator"] | LISTED["EKM Administrator"]}
-"""The data actions that each role allows outside strict mode."""
+"""The data actions that each role allows over gRPC, or if data-action is not enforced."""
 
 ACTIONS = frozenset(line.split()[0] for line in _TABLE.strip().splitlines())
 """All data actions."""

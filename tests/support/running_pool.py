@@ -43,6 +43,8 @@ from tests.support.retries import report_retry
 
 T = TypeVar("T")
 ROOT = Path(__file__).resolve().parents[2]
+WITHOUT_WAITS = tuple(f"--strict-except=async-{name}" for name in ("delete", "recover", "purge", "issuance"))
+"""The options of a pool whose tests would otherwise wait two seconds for each such operation in a vault."""
 SECONDS_MIN = 60.0
 """The minimum timeout: a busy machine is slow, and sometimes stalls for several seconds."""
 _POLL_SECONDS = 0.1

@@ -19,11 +19,7 @@ class SecondHsm:
         assert self.owner.call("PUT", group, {"location": "westeurope"}).status in {200, 201}
 
     def put(self, **properties):
-        assert (
-            self.owner.call("PUT", self.url, {"location": "westeurope", "properties": properties}).status
-            == 200
-        )
-        until(lambda: self.properties()["provisioningState"] != "Provisioning", 60, "provisioning")
+        self.complete("PUT", self.url, {"location": "westeurope", "properties": properties})
         assert self.properties()["provisioningState"] == "Succeeded"
 
     def properties(self):
@@ -40,8 +36,8 @@ class SecondHsm:
             "Active",
         )
 
-    def complete(self, method, url):
-        accepted = self.owner.call(method, url)
+    def complete(self, method, url, body=None):
+        accepted = self.owner.call(method, url, body)
         assert accepted.status == 202
         until(lambda: self.owner.call("GET", accepted.headers["location"]).status == 200, 60, method)
 

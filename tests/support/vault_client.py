@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import http
+import uuid
 from typing import Any
 
 from tests.support.rest_client import Reply, RestClient
@@ -32,6 +33,13 @@ class VaultClient:
     def at(self, partition: int) -> VaultClient:
         """Return the same caller at another partition."""
         return VaultClient(self.client.at(partition), self.vault)
+
+
+def whole_vault(**properties: Any) -> dict[str, Any]:
+    """Return the body of a vault's PUT, with the fields that Resource Manager requires."""
+    sku = {"family": "A", "name": "premium"}
+    required = {"tenantId": str(uuid.UUID(int=1)), "sku": sku, "accessPolicies": []}
+    return {"location": "westeurope", "properties": required | properties}
 
 
 def body_of(reply: Reply) -> Any:

@@ -18,6 +18,7 @@ from hsm_pool.cloud.tenant.principals import Principals
 from tests.support.rest_client import RestClient, token_of
 from tests.support.retries import report_retry
 from tests.support.running_pool import until
+from tests.support.vault_client import whole_vault
 from tests.unit.cloud.resource_manager import Cloud, S
 
 ENCRYPTION_USER = "e147488a-f6f5-4113-8e2d-b22465e65bf6"
@@ -72,9 +73,8 @@ class Site:
         self.vault = self.path("Microsoft.KeyVault/vaults")
         self.account = self.path("Microsoft.Storage/storageAccounts")
         self.put(self.group, PLACED)
-        self.put(
-            self.vault, PLACED, **{"enableRbacAuthorization": True, "enablePurgeProtection": True} | vault
-        )
+        protected = {"enableRbacAuthorization": True, "enablePurgeProtection": True}
+        self.cloud.call("PUT", self.vault, whole_vault(**protected | vault)).result()
         self.url = self.new_version()
         self.principal = self.put(self.account, WITH_IDENTITY)["identity"]["principalId"]
 

@@ -29,6 +29,7 @@ REMOVED = {
     "mhsm up has no --rest-port any more",
     "mhsm.ceremony.v1.OpenCommand 4 is gone",
     "mhsm.ceremony.v1.OpenCommand 13 is gone",
+    "strict of hsm_pool.testing.managed_hsm.ManagedHSM is None if it is not given, and was False",
 }
 """What was removed on purpose since the last release. The changelog gives each public replacement."""
 Surfaces = tuple[dict[str, Any], dict[str, Any]]

@@ -23,11 +23,12 @@ from hsm_pool.cli.common.exit_codes import LOCKED, UNREACHABLE, fail
 from hsm_pool.cli.common.options import data_directory_option, json_option
 from hsm_pool.cli.common.runner import failure_of
 from hsm_pool.cli.common.terminal import echo, escape
-from hsm_pool.cli.pool import advice, hardening_status, strict_options
+from hsm_pool.cli.pool import advice, hardening_status
 from hsm_pool.cli.pool.up import damaged_files
 from hsm_pool.client.connection import Connection, NoConnection, load_connection, load_running
 from hsm_pool.client.pool import Pool
 from hsm_pool.common import durations, held_faults
+from hsm_pool.common.azure.strictness import Strictness
 from hsm_pool.common.health import etcd_versions
 from hsm_pool.data_directory import pool_files
 from hsm_pool.identity import issuer_key_cache, loopback_key_sets
@@ -200,7 +201,7 @@ def _lines(connection: Connection, report: Report, *, verbose: bool) -> Iterator
         yield from store_lines(rows)
         yield from version_lines(Path(connection.data_directory))
         yield from _testing_lines(rows)
-        yield from strict_options.status_lines(_strict_rules(rows))
+        yield from _strict_lines(rows)
         if keys := issuer_key_cache.status(Path(connection.data_directory)):
             yield issuer_key_cache.describe(keys)
         yield from loopback_key_sets.failures(Path(connection.data_directory))
@@ -214,6 +215,12 @@ def _lines(connection: Connection, report: Report, *, verbose: bool) -> Iterator
 
 def _strict_rules(rows: Sequence[PartitionStatus]) -> list[str]:
     return list(dict.fromkeys(name for row in rows for name in row.strict_rules or ()))
+
+
+def _strict_lines(rows: Sequence[PartitionStatus]) -> Iterator[str]:
+    mode = Strictness.enforcing(_strict_rules(rows), testing=any(row.testing for row in rows))
+    if mode != Strictness() and any(row.strict_rules is not None for row in rows):
+        yield f"strict mode: {mode}"
 
 
 def _testing_lines(rows: Sequence[PartitionStatus]) -> Iterator[str]:

@@ -22,7 +22,7 @@ from hsm_pool.cli.common.exit_codes import FAILED, INTERRUPTED, NO_VERDICT, UNKN
 from hsm_pool.cli.common.options import EXISTING_FILE, json_option
 from hsm_pool.cli.common.runner import failure_of, typed_errors
 from hsm_pool.cli.common.terminal import echo
-from hsm_pool.cli.pool import cloud_options
+from hsm_pool.cli.pool import cloud_options, strict_options
 from hsm_pool.cli.pool.up import prerequisites
 from hsm_pool.common.process import interpreter
 from hsm_pool.data_directory.pool_files import DirectoryRefused
@@ -198,6 +198,7 @@ def _split_names(given: tuple[str, ...]) -> tuple[str, ...]:
 )
 @cloud_options.temporary_name_option
 @cloud_options.seed_file_option
+@strict_options.options
 @click.option(
     "--as",
     "principal",
@@ -237,6 +238,8 @@ def chaos(
     auto_heal: bool,
     name: str | None,
     seed_file: Path | None,
+    strict: bool | None,
+    strict_except: tuple[str, ...],
     principal: str,
     isolate: bool | None,
     allowed_hosts: tuple[str, ...],
@@ -298,6 +301,7 @@ def chaos(
             idle_seconds=idle,
             name=name or "",
             seed_file=seed_file,
+            strict_options=tuple(strict_options.arguments(strict, strict_except)),
             principal=principal,
             isolate=isolate,
             allowed_hosts=allowed_hosts,

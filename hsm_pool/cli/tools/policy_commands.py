@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import replace
-from functools import cache, partial
+from functools import partial
 from itertools import groupby
 from pathlib import Path
 
@@ -68,9 +68,9 @@ def report_command(
         if origin := origin_of(directory, network):
             url = stack.enter_context(own_gateway(directory, (), origin))
             connection = replace(connection, gateway=replace(gateway, proxy_url=url))
-        client_for = cache(partial(CloudClient.of_principal, connection, principal))
+        client = CloudClient.of_principal(connection, principal)
         try:
-            report = policy_report.create(client_for, group, include, partial(progress, "vaults and HSMs"))
+            report = policy_report.create(client, group, include, partial(progress, "vaults and HSMs"))
         except CloudError as error:
             fail(f"cannot read the assignments: {error}", _HELP, FAILED if error.status else UNREACHABLE)
     if (directory / SEED_EXCLUSIONS).exists():

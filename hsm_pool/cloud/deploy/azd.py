@@ -96,8 +96,7 @@ def prepare(deployment: Deployment, connection: Connection, principal: str, warn
         if variables[name] != text:
             source = "the caller's value" if name in caller else "the previous deployment's output"
             warn(f"the variable {name} is ignored, because azd uses {source}")
-    vaults = CloudClient.of_principal(connection, principal, azure_hosts.VAULT_DOMAIN)
-    read_secret = partial(_read_secret, vaults)
+    read_secret = partial(_read_secret, client)
     file = substitute(deployment.file, variables, read_secret, warn, partial(_is_strict, connection))
     return replace(deployment, file=file)
 
@@ -132,7 +131,7 @@ def substitute(
             )
             if is_strict():
                 raise UnreadableFile(
-                    f"{message} (strict mode, rule {AZD_VARIABLE.name})", AZD_VARIABLE.remedy
+                    f"{message} (compatibility rule {AZD_VARIABLE.name})", AZD_VARIABLE.remedy
                 )
             warn(message)
         if value == "" and (expansion.has_unset or kind in {"bool", "int"}):

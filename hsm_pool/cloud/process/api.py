@@ -54,7 +54,7 @@ from hsm_pool.cloud.sign_in.managed_identity import ManagedIdentities
 from hsm_pool.cloud.sign_in.private_sign_in import PrivateSignIn
 from hsm_pool.cloud.tenant.directory import Directory
 from hsm_pool.cloud.tenant.principals import Caller, Principals
-from hsm_pool.common.azure import azure_hosts, compat_rules, diagnostic_feed, event_feed
+from hsm_pool.common.azure import azure_hosts, compat_rules, diagnostic_feed, event_feed, token_audience
 from hsm_pool.common.azure.azure_policy import pool_policy
 from hsm_pool.common.files.atomic_write import write_atomically
 from hsm_pool.common.json_fields import JsonFields
@@ -266,13 +266,20 @@ class CloudApi:
     def _authenticate(self, request: Request) -> Caller:
         scheme, _, token = request.headers.get("authorization", "").partition(" ")
         caller = self.principals.caller(token.strip()) if scheme.lower() == "bearer" else None
+        authority = f"https://{azure_hosts.LOGIN}/{self.principals.tenant_id}"
+        challenge = {"WWW-Authenticate": f'Bearer authorization_uri="{authority}", error="invalid_token"'}
         if caller is None:
-            authority = f"https://{azure_hosts.LOGIN}/{self.principals.tenant_id}"
-            challenge = {"WWW-Authenticate": f'Bearer authorization_uri="{authority}", error="invalid_token"'}
             code = "InvalidAuthenticationToken" if scheme else "AuthenticationFailed"
             raise ApiError(
                 401, code, f"A valid access token from {azure_hosts.LOGIN} is required.", challenge
             )
+        host = azure_hosts.normalize(request.headers["host"])
+        if not token_audience.is_for(host, caller.audience):
+            is_graph = host == azure_hosts.GRAPH
+            code = "InvalidAuthenticationToken" if is_graph else "InvalidAuthenticationTokenAudience"
+            message = token_audience.mismatch(caller.audience, f"https://{host}")
+            error = ApiError(401, code, "Invalid audience.", challenge)
+            self.compat.report(request, compat_rules.TOKEN_AUDIENCE, message, error)
         return caller
 
 

@@ -137,7 +137,7 @@ def readers(connection: Connection, gateway: GatewayConnection) -> Callable[[str
     return reader_for
 
 
-def _token(connection: Connection, gateway: GatewayConnection, identity: str) -> str:
+def _token(connection: Connection, gateway: GatewayConnection, identity: str, resource: str) -> str:
     try:
         credentials = tokens.identity_credentials(connection, identity)
         if "reference_identity" in credentials:
@@ -146,7 +146,7 @@ def _token(connection: Connection, gateway: GatewayConnection, identity: str) ->
             credentials = tokens.identity_credentials(connection, credentials["reference_identity"])
     except (tokens.NoIssuer, tokens.UnknownIdentity) as error:
         raise CloudError(str(error)) from None
-    return sign_in(gateway, credentials, azure_hosts.VAULT_DOMAIN)
+    return sign_in(gateway, credentials, resource)
 
 
 def address(reference: str) -> tuple[str, str]:

@@ -4,7 +4,7 @@
 engine                  Applies Resource Manager's conventions to each request, and calls a provider.
 provider                The interface between the engine and a resource type.
 authorization, lists    The conventions for RBAC, and for filters and paging.
-compat, request_rules   Findings and strict mode, and the rules that apply to several types.
+compat, request_rules   Findings and rejections, and the rules that apply to several types.
 locks                   Management locks: the resource type and its enforcement.
 scope_guard             Keeps a deletion from overlapping with a write in its scope.
 fields, stored          Helpers for providers: common fields, and resources that are plain documents.

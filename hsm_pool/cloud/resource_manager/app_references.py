@@ -60,7 +60,7 @@ class AppReferences:
         """Warn about the apps that are, or contain, the written resources.
 
         Raises:
-            ApiError: Azure would reject a container app, and strict mode is on.
+            ApiError: Azure would reject a container app, and that rule is enforced.
         """
         probe, errors = _Probe(self.principals, self.pool, call, send), []
         lineages = (ResourceId.parse(text).lineage() for text in written)

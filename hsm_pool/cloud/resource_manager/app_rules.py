@@ -28,7 +28,7 @@ class Problem(NamedTuple):
 
 
 def report(call: ArmCall, problems: Iterable[Problem]) -> None:
-    """Record one finding for a request's problems, and raise ApiError in strict mode."""
+    """Record one finding for a request's problems, and raise ApiError if the rule is enforced."""
     if found := list(problems):
         message = f"wrote the app {(call.id.root or call.id).name}, in which "
         message += "; ".join(problem.text for problem in found)

@@ -28,7 +28,7 @@ _log = structlog.get_logger()
 
 
 class Compatibility:
-    """Records findings, and rejects requests in strict mode. Thread-safe.
+    """Records findings, and rejects the requests that violate an enforced rule. Thread-safe.
 
     The pool stores the findings. ``token`` returns an access token of ``compat_rules.REPORTER``.
     """

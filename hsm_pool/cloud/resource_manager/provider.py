@@ -54,7 +54,7 @@ class ArmCall:
         return JsonFields(request_schema.checked(self.request.json(), schema))
 
     def report(self, rule: CompatRule, message: str, error: ApiError | None = None) -> None:
-        """Record a finding, and raise ``error`` in strict mode. See :meth:`Compatibility.report`."""
+        """Record a finding, and raise ``error`` if the rule is enforced. See :meth:`Compatibility.report`."""
         self.engine.compat.report(self.request, rule, message, error)
 
     def to(

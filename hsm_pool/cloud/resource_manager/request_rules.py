@@ -33,7 +33,7 @@ def check(call: ArmCall, action: str, directory: Directory) -> None:
     """Report the violations of a request that needs the RBAC action ``action``.
 
     Raises:
-        ApiError: Strict mode rejects the request.
+        ApiError: The request violates an enforced rule.
     """
     violations = list(_withdrawn_action(call, action))
     if call.request.method in {"PUT", "PATCH"}:

@@ -47,9 +47,9 @@ class Service:
     recovery_ms: int | None = None
     """After a longer loss, the key must be revalidated. None means that the resource always recovers."""
     healing_ms: int = 0
-    """How long an automatic recovery takes in strict mode."""
+    """How long an automatic recovery takes if ``sql-healing-delay`` is enforced."""
     lenient_rotation_ms: int | None = None
-    """A shorter ``rotation_ms`` that applies outside strict mode. Relying on it is a finding."""
+    """A shorter ``rotation_ms`` for pools that do not enforce the delay. Relying on it is a finding."""
     key_errors: Mapping[KeyState, tuple[int, str]] = field(default_factory=dict)
     """Statuses and codes that take precedence over ``error_codes``."""
 

@@ -51,6 +51,8 @@ class Caller:
     is_owner: bool = False
     name: str = ""
     """The name from which its object id is derived, as for ``mhsm run --as``; otherwise ""."""
+    audience: str = ""
+    """The resource for which its token was issued."""
 
     @property
     def is_named(self) -> bool:
@@ -201,13 +203,13 @@ class Principals:
     def caller(self, token: str) -> Caller | None:
         """Return the principal that an access token identifies, or None if the token is invalid.
 
-        The token's audience is not checked.
+        Each service must check the audience.
         """
         claims = self._claims(token, azure_hosts.token_issuer(self.tenant_id))
         if "app_displayname" not in claims:
             return None
         name = claims["app_displayname"] if self.object_id(claims["app_displayname"]) == claims["oid"] else ""
-        return Caller(claims["oid"], name in OWNERS, name)
+        return Caller(claims["oid"], name in OWNERS, name, claims["aud"])
 
     def _group_claims(self, object_id: str) -> dict[str, Any]:
         groups = self.microsoft.groups(object_id)

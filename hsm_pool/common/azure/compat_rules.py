@@ -1,15 +1,15 @@
 """The table of compatibility rules: restrictions of real Azure that the pool can check requests against.
 
-By default, a REST request that breaks a rule succeeds, and the violation is recorded. In strict mode, the
-request gets the response that Azure would send. The checks are in ``partition/api/rest/compat``, or
-in the cloud process, which uses ``cloud/resource_manager/compat.py``.
+A violation is recorded. If the rule is enforced, which ``strictness.py`` decides, the request also gets the
+response that Azure would send. The checks are in ``partition/api/rest/compat``, or in the cloud process,
+which uses ``cloud/resource_manager/compat.py``.
 ``scripts/generators/generate-compatibility-page`` writes this table to docs/reference/compatibility-rules.md.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection
 from dataclasses import dataclass
+from enum import Enum, auto
 from typing import Final
 
 FINDINGS_PATH: Final = "/_mhsm/compat/findings"
@@ -18,6 +18,15 @@ REPORTER: Final = "compatibility reporter"
 RESOURCE_MANAGER: Final = "Resource Manager"
 VAULT_SETTINGS: Final = "the vault's settings"
 """What an Azure Policy finding names instead of an object."""
+
+
+class Enforced(Enum):
+    BY_DEFAULT = auto()
+    IN_TESTING_POOLS = auto()
+    """It takes hours, which only a testing pool's clock can skip. Other pools need ``--strict``."""
+    IF_STRICT = auto()
+    """Its evidence is thin, or its verdict depends on the machine's speed."""
+    NEVER = auto()
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,10 +46,15 @@ class CompatRule:
     """The service of the cloud process that checks the rule; empty if the partitions do."""
     notice: bool = False
     """Whether Azure still accepts the request. It is then reported as a notice, apart from the findings."""
+    enforced: Enforced = Enforced.BY_DEFAULT
+
+    @property
+    def can_reject(self) -> bool:
+        return not self.notice and self.enforced is not Enforced.NEVER
 
     def explanation(self, message: str) -> str:
-        """Return the text that strict mode adds to Azure's error. ``message`` is that of the finding."""
-        return f"Strict mode, rule {self.name}: the client {message}. {self.remedy}"
+        """Return the text that the pool adds to Azure's error. ``message`` is that of the finding."""
+        return f"Compatibility rule {self.name}: the client {message}. {self.remedy}"
 
 
 _RECORDINGS: Final = "Azure responses that are recorded in the tests of Microsoft's SDKs"
@@ -95,13 +109,15 @@ VAULT_SECURE_WRAP: Final = CompatRule(
     "Azure rejects a vault key with the operation secureUnwrapKey.",
     "Create the key in a Managed HSM.",
     "The instructions of Microsoft's key release application for confidential virtual machines.",
+    enforced=Enforced.IF_STRICT,
 )
 TOKEN_AUDIENCE: Final = CompatRule(
     "token-audience",
-    "Azure returns 401 (AKV10022) for a token that was issued for another resource.",
-    "Request the scope https://vault.azure.net/.default for a vault, and "
-    "https://managedhsm.azure.net/.default for a Managed HSM.",
-    f"{_DOCUMENTATION} on authentication.",
+    "Azure returns 401 for a token that was issued for another resource.",
+    "Request a token for each service: the scope https://vault.azure.net/.default for a vault, "
+    "https://managedhsm.azure.net/.default for a Managed HSM, https://management.azure.com/.default for "
+    "Resource Manager and https://graph.microsoft.com/.default for Graph.",
+    f"{_DOCUMENTATION} on authentication. The errors of Resource Manager and Graph have not been checked.",
 )
 MANAGEMENT_HOST: Final = CompatRule(
     "management-host",
@@ -130,6 +146,7 @@ THROTTLING: Final = CompatRule(
     "Azure returns 429, without Retry-After, once a vault's budget for 10 seconds is used.",
     "Cache secrets and public keys, spread out the requests, and retry with exponential backoff.",
     "Azure Key Vault service limits; an Azure response quoted in issue 219 of the AzureSignTool project.",
+    enforced=Enforced.IF_STRICT,
 )
 CONTENT_TYPE: Final = CompatRule(
     "content-type",
@@ -199,6 +216,7 @@ CROSS_TENANT_PROTECTION: Final = CompatRule(
     "Keep the protection on, and use the subscription's tenant. To give a pool your production tenant, "
     "create it with --tenant-id.",
     "Bicep's types for api-version 2026-10-01-preview. Azure's response has not been checked.",
+    enforced=Enforced.IF_STRICT,
 )
 IMPORT_KEY_EXPIRY: Final = CompatRule(
     "import-key-expiry",
@@ -218,6 +236,7 @@ KEY_ROTATION_DELAY: Final = CompatRule(
     "Keep the previous version enabled for that long, or until the resource shows the new version.",
     "Each service's documentation on customer-managed keys.",
     service=RESOURCE_MANAGER,
+    enforced=Enforced.IN_TESTING_POOLS,
 )
 HSM_PURGE_PROTECTION: Final = CompatRule(
     "hsm-purge-protection",
@@ -226,6 +245,7 @@ HSM_PURGE_PROTECTION: Final = CompatRule(
     "Each service's documentation on customer-managed keys. The acceptance tests of "
     "terraform-provider-azurerm omit the protection, and Azure's response has not been checked.",
     service=RESOURCE_MANAGER,
+    enforced=Enforced.IF_STRICT,
 )
 SQL_HEALING_DELAY: Final = CompatRule(
     "sql-healing-delay",
@@ -234,6 +254,7 @@ SQL_HEALING_DELAY: Final = CompatRule(
     "Azure SQL's documentation on transparent data encryption with a customer-managed key.",
     detectable=False,
     service=RESOURCE_MANAGER,
+    enforced=Enforced.IN_TESTING_POOLS,
 )
 API_VERSION: Final = CompatRule(
     "api-version",
@@ -241,6 +262,7 @@ API_VERSION: Final = CompatRule(
     "Use a published version, such as 7.6 or 2025-07-01.",
     "The versions listed in the azure-rest-api-specs repository, up to 2026-07-01-preview. Azure's response "
     "to an unpublished version has not been checked.",
+    enforced=Enforced.IF_STRICT,
 )
 NEWER_API_VERSION: Final = CompatRule(
     "newer-api-version",
@@ -256,6 +278,7 @@ API_FEATURES: Final = CompatRule(
     "Use a newer api-version or SDK.",
     "The azure-rest-api-specs repository, and Azure's error AKV.SKR.1001 for key release with an older "
     "api-version. Azure's responses for other features have not been checked.",
+    enforced=Enforced.IF_STRICT,
 )
 DATA_ACTION: Final = CompatRule(
     "data-action",
@@ -280,6 +303,7 @@ REQUIRED_FIELDS: Final = CompatRule(
     "an external key manager.",
     "Send the field, even if it is empty or unchanged.",
     "The models of Azure's SDK for Python. Azure's response has not been checked.",
+    enforced=Enforced.IF_STRICT,
 )
 ASSIGNMENT_EXISTS: Final = CompatRule(
     "assignment-exists",
@@ -419,8 +443,9 @@ OBJECT_ID: Final = CompatRule(
     "access.",
     ROLE_PRINCIPAL.remedy,
     "Pull request 583 of azure-workload-identity, for access policies. Azure's responses to the other "
-    "requests have not been checked, so strict mode accepts them too.",
+    "requests have not been checked, so the pool accepts them too.",
     service="Access control",
+    enforced=Enforced.NEVER,
 )
 FORMER_ID: Final = CompatRule(
     "former-id",
@@ -530,7 +555,7 @@ APP_SETTINGS: Final = CompatRule(
 AZD_VARIABLE: Final = CompatRule(
     "azd-variable",
     "The Azure Developer CLI substitutes variables into JSON text, so it fails on an unescaped quote, "
-    "backslash or line break. Outside strict mode, mhsm deploy --azd uses the value literally and warns.",
+    "backslash or line break.",
     "Escape the value as in a JSON string.",
     "The Bicep provider of Azure/azure-dev, and its issue 5507. azd was not run.",
     detectable=False,
@@ -557,11 +582,12 @@ POLICY_ASSIGNMENT: Final = CompatRule(
 )
 AZURE_POLICY: Final = CompatRule(
     "azure-policy",
-    "Azure returns 403 for this write if the policy assignment is enforced. It succeeded, also in strict "
-    "mode, because the mode is DoNotEnforce, or because it wrote a vault through mhsm or gRPC.",
+    "Azure returns 403 for this write if the policy assignment is enforced. It succeeded because the "
+    "assignment's mode is DoNotEnforce, or because it wrote a vault through mhsm or gRPC.",
     "Change the object or resource so that it meets the definition.",
     "Azure Policy's built-in definitions for Key Vault.",
     service="Azure Policy",
+    enforced=Enforced.NEVER,
 )
 
 RULES: Final = {rule.name: rule for rule in tuple(globals().values()) if isinstance(rule, CompatRule)}
@@ -571,8 +597,3 @@ RULES: Final = {rule.name: rule for rule in tuple(globals().values()) if isinsta
 def service_of(rule_name: str) -> str:
     """Return where a finding without a vault occurred. A newer pool may report an unknown rule."""
     return rule.service if (rule := RULES.get(rule_name)) and rule.service else "Managed HSM"
-
-
-def enforced(*, strict: bool, exceptions: Collection[str]) -> tuple[str, ...]:
-    """Return the names of the rules that the pool enforces by rejecting requests."""
-    return tuple(name for name in RULES if strict and name not in exceptions)

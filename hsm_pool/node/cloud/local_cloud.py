@@ -22,7 +22,7 @@ from hsm_pool.cloud.resource_manager.fields import DEFAULT_LOCATION
 from hsm_pool.cloud.routing import routes
 from hsm_pool.common import logs
 from hsm_pool.common import settings as settings_module
-from hsm_pool.common.azure import azure_hosts, compat_rules
+from hsm_pool.common.azure import azure_hosts, strictness
 from hsm_pool.common.azure.firewall import Firewall
 from hsm_pool.common.files.atomic_write import write_atomically
 from hsm_pool.common.guids import GUID
@@ -98,7 +98,7 @@ class LocalCloud:
             settings.managed_hsms_max,
             settings.allowed_hosts,
             webhook_hosts=settings.webhook_hosts,
-            strict_rules=compat_rules.enforced(strict=partition.strict, exceptions=partition.strict_except),
+            strict_rules=strictness.enforced_rules(partition),
             loopback_webhooks=not (settings.webhook_hosts or settings.is_exposed),
         )
         self._ports = {first_pool.port, *ports.own_ports(directory)}

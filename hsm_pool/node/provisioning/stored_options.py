@@ -11,6 +11,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final
 
+from hsm_pool.common.azure.strictness import Strictness
 from hsm_pool.common.settings import FirmwareSettings
 from hsm_pool.data_directory import node_settings
 from hsm_pool.data_directory.node_settings import Content
@@ -19,6 +20,13 @@ from hsm_pool.identity.issuer_key_cache import POOL_FIELD
 from hsm_pool.node.provisioning.layout import ExternalIssuer, NewPool
 from hsm_pool.node.provisioning.pool_firmware import ROOT_FILE
 from hsm_pool.partition.firmware.locations import FIRST_ROOT
+
+_ALSO_NESTED: Final = {
+    "etcd_binary": node_settings.AGENT_FILE,
+    "strict": node_settings.PARTITION_FILE,
+    "strict_except": node_settings.PARTITION_FILE,
+}
+"""The options that also apply to nested pools, each with the file that stores it."""
 
 
 class ImmutableOption(Exception):
@@ -34,16 +42,17 @@ def changed_files(
     """Return the new content of each settings file that the ``mhsm up`` options in ``wanted`` change.
 
     ``explicit`` names the fields of ``wanted`` that the user specified. All others are left unchanged.
-    ``nested`` has the directories of additional Managed HSMs and regions, to which ``--etcd`` also applies.
+    ``nested`` has the directories of additional Managed HSMs and regions, to which ``--etcd`` and the
+    strict mode also apply.
 
     Raises:
         ImmutableOption: An option differs from a setting that cannot be changed.
         OSError: A settings file cannot be read.
     """
     stored = _Stored(directory)
-    if "etcd_binary" in explicit:
+    for name in {_ALSO_NESTED[option] for option in explicit if option in _ALSO_NESTED}:
         for pool in nested:
-            for file in pool.glob(f"nodes/*/{node_settings.AGENT_FILE}"):
+            for file in pool.glob(f"nodes/*/{name}"):
                 stored.files[file] = node_settings.read(file)
     before = copy.deepcopy(stored.files)
     for name in explicit:
@@ -149,9 +158,11 @@ def _external_key_manager(stored: _Stored, wanted: NewPool) -> None:
 
 
 def _strict(stored: _Stored, wanted: NewPool) -> None:
-    for partition in stored.partitions:
-        if wanted.strict or partition.get("strict"):
-            partition.update(strict=wanted.strict, strict_except=list(wanted.strict_except))
+    choice = Strictness(wanted.strict, wanted.strict_except)
+    for file, partition in stored.files.items():
+        if file.name == node_settings.PARTITION_FILE:
+            fields = choice.stored(testing=partition.get("testing", False))
+            partition.update(fields, strict_except=list(fields["strict_except"]))
 
 
 def _attestation_authorities(stored: _Stored, wanted: NewPool) -> None:

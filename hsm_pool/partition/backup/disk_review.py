@@ -17,6 +17,7 @@ from google.protobuf.message import DecodeError
 
 from hsm_pool.common.azure.azure_policy.pool_policy import ScopedRules
 from hsm_pool.common.azure.firewall import Firewall
+from hsm_pool.common.azure.strictness import Strictness
 from hsm_pool.common.files.regular_files import read_own_file
 from hsm_pool.common.settings import (
     DISK_REVIEW_FILE,
@@ -67,9 +68,6 @@ def access_settings(
     repository = NONE
     if settings.firmware:
         repository = describe_location(settings.firmware.repository, copies) if with_paths else "the owner's"
-    strict = _yes_or_no(settings.strict)
-    if settings.strict and settings.strict_except:
-        strict += f", except for {listed(settings.strict_except)}"
     return {
         "attended": "yes" if settings.sealing == "none" else "no (the keys are sealed on the disks)",
         "token issuer": issuer,
@@ -83,7 +81,7 @@ def access_settings(
         _PURGE_PROTECTION: _yes_or_no(settings.purge_protection),
         _RETENTION: str(settings.recoverable_days),
         "key limits": f"{settings.keys_max} keys with {settings.versions_per_key_max} versions each",
-        "strict mode": strict,
+        "strict mode": str(Strictness.of(settings)),
         "Payment HSM": _payment(settings.payment),
         "test controls": _yes_or_no(settings.testing),
     }

@@ -32,6 +32,11 @@ _SERVICES: Final = {
 }
 
 
+def is_key_vault(audience: str) -> bool:
+    """Return whether an audience is one of either service."""
+    return audience in _SERVICES
+
+
 def service_for(vault: str) -> Service:
     """Return the service that a request addresses, given its vault name ("" for the Managed HSM)."""
     return Service.VAULT if vault else Service.MANAGED_HSM

@@ -46,10 +46,12 @@ _INI_OPTIONS = (
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("managed-hsm", "Key Vault and Managed HSM simulator")
-    strict = "reject the requests that Azure rejects, instead of listing them after the run"
+    strict = "enforce all of Azure's rules, also throttling and those with thin evidence"
     group.addoption("--mhsm-strict", action="store_true", help=strict)
-    parser.addini("mhsm_strict", strict, type="bool")
-    exempt = "a rule that strict mode does not enforce; implies strict mode"
+    lenient = "let the requests that Azure rejects succeed, and only list them after the run"
+    group.addoption("--mhsm-no-strict", action="store_true", help=lenient)
+    parser.addini("mhsm_strict", "true is --mhsm-strict, false is --mhsm-no-strict", "bool", default=None)
+    exempt = "a rule of Azure that is only reported"
     group.addoption("--mhsm-strict-except", action="append", default=[], metavar="RULE", help=exempt)
     parser.addini("mhsm_strict_except", exempt, type="args")
     parser.addini("mhsm_seed_files", "seed files that the pool starts with and resets to", type="paths")

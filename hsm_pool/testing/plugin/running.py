@@ -96,14 +96,16 @@ class Run:
 
     def _options(self) -> dict[str, Any]:
         ini = self._config.getini
-        exempt = [*ini("mhsm_strict_except"), *self.flags.mhsm_strict_except]
+        strict = ini("mhsm_strict")
+        if self.flags.mhsm_strict or self.flags.mhsm_no_strict:
+            strict = not self.flags.mhsm_no_strict
         return {
             "client_id": ini("mhsm_client_id"),
             "client_secret": ini("mhsm_client_secret"),
             "seed_files": ini("mhsm_seed_files"),
             "policy": self.policy,
-            "strict": bool(exempt or self.flags.mhsm_strict or ini("mhsm_strict")),
-            "strict_except": exempt,
+            "strict": strict if isinstance(strict, bool) else None,  # pytest 7's default is []
+            "strict_except": [*ini("mhsm_strict_except"), *self.flags.mhsm_strict_except],
             "allowed_hosts": [*ini("mhsm_allow_hosts"), *self.flags.mhsm_allow_host],
             "reuse": bool(self.flags.mhsm_reuse or ini("mhsm_reuse")),
             "proxy": self.is_proxied,

@@ -184,10 +184,9 @@ def was_idle(directory: Path, since: str) -> bool:
 
 
 def _cloud_client(connection: Connection, client: str, token: str | None) -> CloudClient | None:
-    def sign_in() -> str:
-        if token is None:
-            raise CloudError(f"client/{client} cannot sign in to Resource Manager and Graph")
-        return token
+    def sign_in(_resource: str) -> str:
+        caller = f"client/{client}" if token is None else "a token for Key Vault"
+        raise CloudError(f"{caller} cannot sign in to Resource Manager and Graph")
 
     if connection.gateway is None:
         return None

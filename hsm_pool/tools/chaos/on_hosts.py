@@ -7,7 +7,7 @@ import os
 import shutil
 import signal
 import subprocess
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from typing import Final
@@ -98,9 +98,9 @@ class PoolOnHosts(PoolUnderTest):
 
 @contextmanager
 def pool_on_hosts(
-    root: Path, say: Callable[[str], None], *, adjustable_clock: bool = False, auto_heal: bool = True
+    root: Path, say: Callable[[str], None], options: Sequence[str] = (), *, adjustable_clock: bool = False
 ) -> Iterator[PoolOnHosts]:
-    """Create three simulated hosts and yield a pool that runs on them.
+    """Create three simulated hosts and yield a pool that runs on them. ``options`` are the new pool's.
 
     During the ``with`` block, the calling thread is in the network namespace of the bridge that connects the
     hosts. New threads and child processes inherit that namespace, but existing threads do not. Call this
@@ -111,7 +111,6 @@ def pool_on_hosts(
     """
     with Hosts() as hosts, _in_bridge_network(hosts):
         addresses = [part for address in hosts.addresses for part in ("--address", address)]
-        options = [] if auto_heal else ["--no-auto-heal"]
         mhsm("machines", "create", *addresses, *options, "--output-dir", str(root))
         machines = MachineSet(root, hosts)
         for index in PARTITIONS:

@@ -72,6 +72,7 @@ class Plan:
         overlap: Whether faults come in pairs. The second begins while the first is active, or while the pool
             recovers from it.
         auto_heal: Whether the controller of a new pool replaces a lost disk. Otherwise an operator does.
+        strict_options: A new pool's ``--strict``, ``--no-strict`` and ``--strict-except`` arguments.
 
     Raises:
         PlanRefused: A name is unknown, a number is out of range, or an option does not apply.
@@ -93,6 +94,7 @@ class Plan:
     allowed_hosts: tuple[str, ...] = ()
     overlap: bool = False
     auto_heal: bool = True
+    strict_options: tuple[str, ...] = ()
 
     def __post_init__(self) -> None:
         _check_names("workload", self.workloads, WORKLOADS)
@@ -108,7 +110,7 @@ class Plan:
             raise PlanRefused("the 'program' workload and a program to run must be given together")
         if self.program_options() and not self.program:
             raise PlanRefused("--as, --allow-host, --isolate and --no-isolate need --program")
-        if self.hosts and self.pool_options():
+        if self.hosts and (self.name or self.seed_file):
             raise PlanRefused("--name and --seed-file cannot be combined with --hosts")
         if self.hosts:
             self.check_without_gateway()
@@ -151,7 +153,7 @@ class Plan:
 
     def pool_options(self) -> list[str]:
         """Return the options that are passed to ``mhsm up``."""
-        options = []
+        options = list(self.strict_options)
         if self.name:
             options.append(f"--name={self.name}")
         if self.seed_file:

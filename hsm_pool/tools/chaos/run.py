@@ -86,7 +86,9 @@ def run(
     """
     plan = plan or Plan()
     if pool and (plan.pool_options() or plan.hosts):
-        raise PlanRefused("--name, --seed-file and --hosts need a temporary pool, so omit --data-dir")
+        raise PlanRefused(
+            "--name, --seed-file, --hosts and the --strict options need a temporary pool, so omit --data-dir"
+        )
     if pool and not plan.auto_heal:
         raise PlanRefused("--no-auto-heal needs a temporary pool; for an existing one, pass it to mhsm up")
     if pool:
@@ -110,10 +112,11 @@ def _temporary_pool(plan: Plan, say: Say) -> Iterator[PoolUnderTest]:
     """Create a temporary pool that unlocks itself after restarts and has an adjustable clock."""
     with tempfile.TemporaryDirectory(prefix="mhsm-chaos-") as temporary:
         directory, disk = Path(temporary), None
+        options = plan.pool_options()
+        if not plan.auto_heal:
+            options.append("--no-auto-heal")
         if plan.hosts:
-            with pool_on_hosts(
-                directory / "pool", say, adjustable_clock=plan.overlap, auto_heal=plan.auto_heal
-            ) as on_hosts:
+            with pool_on_hosts(directory / "pool", say, options, adjustable_clock=plan.overlap) as on_hosts:
                 yield on_hosts
             return
         if {"full-disk", "power-cut"} & set(plan.named_faults()) and not own_disk.why_unavailable():
@@ -122,11 +125,8 @@ def _temporary_pool(plan: Plan, say: Say) -> Iterator[PoolUnderTest]:
             directory = disk.directory
         data = directory / "data"
         pool = PoolUnderTest(data)
-        options = plan.pool_options()
         if plan.needs_regions or "isolate-partition" in plan.faults:  # a region needs it for the lag
             options.append("--testing")
-        if not plan.auto_heal:
-            options.append("--no-auto-heal")
         try:
             with moved_clock(directory / CLOCK_DIRECTORY), cleanup_process(Path(temporary), data):
                 began = time.monotonic()

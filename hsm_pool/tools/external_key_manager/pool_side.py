@@ -44,7 +44,7 @@ class PoolSide:
         self._assign_role(issued["oid"])
 
     def _assign_role(self, principal_id: str) -> None:
-        """Make the administrator an EKM Administrator, which strict mode requires."""
+        """Make the administrator an EKM Administrator, as Azure requires."""
         role = EKM_ADMINISTRATOR.role_definition_id
         path = f"{_ASSIGNMENTS}/{uuid.uuid5(uuid.UUID(role), principal_id)}"
         try:

@@ -63,45 +63,44 @@ class Report:
 
 
 def create(
-    client_for: Callable[[str], CloudClient],
+    client: CloudClient,
     group: str | None = None,
     include: Callable[[AssignedRule], bool] = lambda _: True,
     progress: Callable[[int, int], None] = lambda *_: None,
 ) -> Report:
     """Check the subscription, or one resource group.
 
-    ``client_for`` returns the caller's client for a token audience, such as ``vault.azure.net``. ``include``
-    selects the rules. ``progress`` gets the number of vaults and HSMs that are done, and their total.
+    ``include`` selects the rules. ``progress`` gets the number of vaults and HSMs that are done, and their
+    total.
 
     Raises:
         CloudError: The assignments could not be read.
     """
-    manager = client_for(azure_hosts.RESOURCE_MANAGER)
-    scope = manager.subscription + ("" if group is None else f"/resourceGroups/{quote(group, safe='')}")
+    scope = client.subscription + ("" if group is None else f"/resourceGroups/{quote(group, safe='')}")
     query = f"api-version=2023-04-01&{assignments.RULES_PARAMETER}=true"
-    documents = manager.items(f"{scope}/providers/{assignments.TYPE}?{query}")
+    documents = client.items(f"{scope}/providers/{assignments.TYPE}?{query}")
     assigned = [assignments.scoped_rules(document) for document in documents]
-    report = Report(len(assigned), gaps=_missing_permissions(manager, scope))
+    report = Report(len(assigned), gaps=_missing_permissions(client, scope))
     resources: list[tuple[Target, Document]] = []
     if assigned:
         for target in _DATA_PLANES:
             with _gap_on_error(report, target):
-                listed = manager.items(f"{scope}/providers/{target}?api-version={_API_VERSION}")
+                listed = client.items(f"{scope}/providers/{target}?api-version={_API_VERSION}")
                 resources += [(target, resource) for resource in listed]
     for done, (target, resource) in enumerate(resources):
         progress(done, len(resources))
         key = ResourceId.parse(resource["id"]).key
         rules = [rule for scoped in assigned if scoped.applies_to(key) for rule in scoped.rules]
         rules = [rule for rule in rules if rule.effect is not Effect.DISABLED and include(rule)]
-        _check(report, client_for, target, resource, rules)
+        _check(report, client, target, resource, rules)
     report.entries.sort(key=lambda entry: entry.name)
     return report
 
 
-def _missing_permissions(manager: CloudClient, scope: str) -> list[str]:
+def _missing_permissions(client: CloudClient, scope: str) -> list[str]:
     """Resource Manager's lists omit what the caller may not read, so their success proves nothing."""
     path = f"{scope}/providers/Microsoft.Authorization/permissions?api-version=2022-04-01"
-    grants = list(manager.items(path))
+    grants = list(client.items(path))
     return [
         f"{kind}: some may be hidden, because the caller lacks {kind}/read at {scope}"
         for kind in (assignments.TYPE, *_DATA_PLANES)
@@ -113,7 +112,7 @@ def _missing_permissions(manager: CloudClient, scope: str) -> list[str]:
 
 def _check(
     report: Report,
-    client_for: Callable[[str], CloudClient],
+    client: CloudClient,
     target: Target,
     resource: Document,
     rules: Sequence[AssignedRule],
@@ -133,7 +132,7 @@ def _check(
     for kind in kinds:
         if kind in governed:
             with _gap_on_error(report, f"{name}/{kind.collection}"):
-                for item in client_for(domain).items(f"{FACTS_PATH}/{kind.collection}", host):
+                for item in client.items(f"{FACTS_PATH}/{kind.collection}", host):
                     facts = ObjectFacts(**item["facts"] | {"target": kind})
                     add(f"{name}/{kind.collection}/{item['name']}", facts, item["now_ms"])
 

@@ -14,7 +14,7 @@ from hsm_pool.partition.core.access.vault_access import VAULT_ADMINISTRATOR
 from tests.support.in_process.pool import InProcessPool
 from tests.support.rest_client import Reply, RestClient
 from tests.support.running_pool import mhsm
-from tests.support.vault_client import VaultClient, body_of
+from tests.support.vault_client import VaultClient, body_of, whole_vault
 
 ROLE = VAULT_ADMINISTRATOR.role_definition_id
 VAULTS = f"/subscriptions/{uuid.UUID(int=1)}/resourceGroups/g/providers/Microsoft.KeyVault/vaults"
@@ -40,12 +40,12 @@ class Scenario:
         self.principal, self.scope = user.principal, f"/vaults/{self.name}"
         self.owner, self.user = VaultClient(self._owner, self.name), VaultClient(user, self.name)
         self.assignment = f"/providers/Microsoft.Authorization/roleAssignments/{uuid.uuid4()}"
-        body_of(self.manage("PUT", "", {"tenantId": str(uuid.UUID(int=1)), "enableRbacAuthorization": True}))
+        body_of(self.manage("PUT", "", whole_vault(enableRbacAuthorization=True)["properties"]))
         for name in ("app-db", "root"):
             body_of(self.owner("PUT", f"/secrets/{name}", {"value": "v"}))
 
     def manage(self, method: str, path: str, properties: Any = None) -> Reply:
-        body = properties and {"properties": properties}
+        body = properties and {"location": "westeurope", "properties": properties}
         host = f"localhost:{self._owner.port}"
         return self._owner.call(method, f"{VAULTS}/{self.name}{path}", body, Host=host)
 

@@ -57,7 +57,8 @@ def strict_jobs(jobs, monkeypatch):
 
 
 @pytest.mark.parametrize("path", TRANSFERS + CHECKS)
-def test_a_malformed_sas_is_a_finding_by_default(jobs, path):
+def test_a_malformed_sas_is_a_finding_with_no_strict(jobs, path, monkeypatch):
+    monkeypatch.setattr(jobs.services.compatibility, "strict_rules", ())
     before = jobs.findings()
     assert jobs.begin(path, "Sanitized").status == 202
     assert [storage.rejection for storage in jobs.submitted] == [""]

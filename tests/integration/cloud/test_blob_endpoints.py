@@ -16,7 +16,7 @@ from hsm_pool.node.process_control.processes import is_running
 from tests.support.azurite_process import azurite_of
 from tests.support.gateway_client import GatewayClient
 from tests.support.running_pool import mhsm, until
-from tests.support.vault_client import body_of
+from tests.support.vault_client import body_of, whole_vault
 from tests.support.vault_site import ENCRYPTION_USER, PLACED, WITH_IDENTITY
 
 pytestmark = [
@@ -26,6 +26,7 @@ pytestmark = [
     pytest.mark.shared_pool("testing"),
 ]
 
+ACCOUNT = {**PLACED, "sku": {"name": "Standard_LRS"}}
 BLOB = "https://shop.blob.core.windows.net/files/one"
 READER = "2a2b9908-6ea1-4ae2-8e65-a410df84e7d1"
 WITHOUT_PROXY = """
@@ -57,9 +58,9 @@ def test_blobs_are_unreadable_while_their_customer_managed_key_is_disabled(testi
         return body_of(owner.call(method, url, {**body, "properties": properties}))
 
     send("PUT", group)
-    send("PUT", vault, enableRbacAuthorization=True, enablePurgeProtection=True)
+    body_of(owner.call("PUT", vault, whole_vault(enableRbacAuthorization=True, enablePurgeProtection=True)))
     created = body_of(owner.call("POST", "https://shop.vault.azure.net/keys/master/create", {"kty": "RSA"}))
-    principal_id = send("PUT", account, WITH_IDENTITY)["identity"]["principalId"]
+    principal_id = send("PUT", account, WITH_IDENTITY | ACCOUNT)["identity"]["principalId"]
     assignment = f"{vault}/providers/Microsoft.Authorization/roleAssignments/{uuid.uuid4()}"
     send("PUT", assignment, {}, roleDefinitionId=ENCRYPTION_USER, principalId=principal_id)
     key = {"keyvaulturi": "https://shop.vault.azure.net/", "keyname": "master"}
@@ -78,7 +79,7 @@ def test_a_full_backup_is_stored_in_an_account_and_restored(testing_pool):
     account = f"{group}/providers/Microsoft.Storage/storageAccounts/shop"
     for url, body in (
         (group, PLACED),
-        (account, PLACED),
+        (account, ACCOUNT),
         (f"{account}/blobServices/default/containers/full", {}),
     ):
         body_of(owner.call("PUT", url, body))
@@ -95,7 +96,7 @@ def test_a_full_backup_is_stored_in_an_account_and_restored(testing_pool):
         return job
 
     unsigned = run_job("POST", "/prebackup", storage | {"token": "NotSimulated"}, "Failed")
-    assert "must have a sig" in unsigned["statusDetails"]
+    assert "backup-sas-format" in unsigned["statusDetails"]
     saved = body_of(owner.call("POST", f"{hsm}/keys/saved/create", {"kty": "EC-HSM"}))["key"]
     folder = run_job("POST", "/backup", storage)["azureStorageBlobContainerUri"]
     assert status(owner, "HEAD", f"{folder}/manifest.json") == 200
@@ -114,7 +115,7 @@ def test_blobs_follow_their_account_and_their_pool(testing_pool):
     with pytest.raises(OSError, match="403"):
         status(owner, "HEAD", BLOB)
     assert owner.call("PUT", group, {"location": "westeurope"}).status == 201
-    assert owner.call("PUT", account, {"location": "westeurope"}).status == 200
+    assert owner.call("PUT", account, ACCOUNT).status == 200
     upload(owner)
 
     assert status(alice, "HEAD", BLOB) == 403
@@ -136,7 +137,7 @@ def test_blobs_follow_their_account_and_their_pool(testing_pool):
     assert status(owner, "HEAD", BLOB) == 200
 
     assert owner.call("DELETE", account).status == 200
-    assert owner.call("PUT", account, {"location": "westeurope"}).status == 200
+    assert owner.call("PUT", account, ACCOUNT).status == 200
     upload(owner)  # the container no longer exists
     assert owner.call("POST", "https://management.azure.com/_mhsm/baseline").status == 200
     mhsm("reset", "--yes", *here)

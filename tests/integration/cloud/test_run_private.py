@@ -18,12 +18,12 @@ CREATE = """
 set -e
 bearer=$(token https://management.azure.com)
 put() {
-    curl -sS --fail-with-body -X PUT -H "Authorization: Bearer $bearer" -d "$2" \
+    curl -sS --fail-with-body -X "${3:-PUT}" -H "Authorization: Bearer $bearer" -d "$2" \
         "https://management.azure.com$1?api-version=2023-07-01" >&2
 }
 providers=/subscriptions/$AZURE_SUBSCRIPTION_ID/resourceGroups/vaults/providers
 vault=$providers/Microsoft.KeyVault/vaults/closed
-put $vault '{"properties": {"publicNetworkAccess": "Disabled"}}'
+put $vault '{"properties": {"publicNetworkAccess": "Disabled"}}' PATCH
 put $providers/Microsoft.Network/privateEndpoints/one '{"location": "local", "properties": {
     "subnet": {"id": "'$providers'/Microsoft.Network/virtualNetworks/net/subnets/one"},
     "privateLinkServiceConnections": [

@@ -42,7 +42,7 @@ def connected(make_api_pool: Callable[..., InProcessPool], officers: list[TestOf
 
 @pytest.fixture
 def azure(connected: Azure, monkeypatch: pytest.MonkeyPatch) -> Azure:
-    """A new premium vault in the default mode. Waits and windows do not end, however slow the machine is."""
+    """A new premium vault that enforces no rule. Waits and windows do not end, even on a slow machine."""
     monkeypatch.setattr(limits, "TRANSITION_SECONDS", _NEVER_SECONDS)
     monkeypatch.setattr(limits, "THROTTLING_WINDOW_SECONDS", _NEVER_SECONDS)
     connected.enforce()

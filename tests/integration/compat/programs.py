@@ -43,6 +43,7 @@ from tests.support.released_keys import policy as release_policy
 
 VALUE = "correct-horse-battery"
 POLL = {"_polling_interval": 0.02}
+MANAGEMENT_SCOPE = "https://management.azure.com/.default"
 VAULT_SCOPE = "https://vault.azure.net/.default"
 JSON = {"Content-Type": "application/json"}
 VAULT = {"tenantId": "00000000-0000-4000-8000-000000000001", "sku": {"family": "A", "name": "premium"}}
@@ -103,11 +104,11 @@ class Azure:
         response.raise_for_status()
         return response.json() if response.content else None
 
-    def manage(self, method: str, body: Any, child: str = "") -> Any:
+    def manage(self, method: str, body: Any, child: str = "", scope: str = MANAGEMENT_SCOPE) -> Any:
         """Send a Resource Manager request for the vault or one of its children."""
         vault = f"/subscriptions/s/resourceGroups/g/providers/Microsoft.KeyVault/vaults/{self.vault}"
         url = f"https://localhost:{self.port()}{vault}{child}?api-version=2023-07-01"
-        return self.send(method, url, body, scope="https://management.azure.com/.default")
+        return self.send(method, url, body, scope=scope)
 
     def _transport(self) -> dict[str, Any]:
         options = {"session_owner": False, "connection_verify": self._rest.ca_file}

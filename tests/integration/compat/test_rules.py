@@ -1,9 +1,10 @@
-"""Each rule reports a program's mistake by default, rejects it in strict mode and accepts its correction."""
+"""Each rule reports a program's mistake, rejects it if the rule is enforced, and accepts its correction."""
 
 from __future__ import annotations
 
 import json
 import time
+from contextlib import nullcontext
 from datetime import UTC, datetime
 from typing import Any
 
@@ -21,7 +22,7 @@ from hsm_pool.cli.tools.compat_commands import compat_group
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.azure.compat_rules import RULES
 from hsm_pool.data_directory.cloud_settings import hosted_directory
-from hsm_pool.errors import PermissionDenied
+from hsm_pool.errors import PermissionDenied, Unauthenticated
 from hsm_pool.partition.runtime.peer_broadcast import PeerBroadcast
 from hsm_pool.partition.services.compat import budgets
 from hsm_pool.partition.store.clock import system_time_ms
@@ -42,7 +43,7 @@ def test_every_rule_has_a_case() -> None:
 
 
 @each_case
-def test_the_mistake_passes_by_default_with_a_finding(azure: Azure, case: Case) -> None:
+def test_the_mistake_passes_unenforced_with_a_finding(azure: Azure, case: Case) -> None:
     case.program(azure, False)
     assert azure.findings() == ({case.rule} if RULES[case.rule].detectable else set())
     vault = "" if case.rule == "management-host" else azure.vault
@@ -51,7 +52,7 @@ def test_the_mistake_passes_by_default_with_a_finding(azure: Azure, case: Case) 
 
 
 @each_case
-def test_the_mistake_fails_in_strict_mode(azure: Azure, case: Case) -> None:
+def test_the_mistake_fails_if_its_rule_is_enforced(azure: Azure, case: Case) -> None:
     azure.enforce(case.rule)
     expected = (HttpResponseError, requests.HTTPError) if case.status else WrongResult
     with pytest.raises(expected) as raised:
@@ -64,7 +65,7 @@ def test_the_mistake_fails_in_strict_mode(azure: Azure, case: Case) -> None:
 
 
 @each_case
-@pytest.mark.parametrize("strict", [False, True], ids=["default", "strict"])
+@pytest.mark.parametrize("strict", [False, True], ids=["no-strict", "strict"])
 def test_the_corrected_program_passes_without_a_finding(
     azure: Azure, case: Case, strict: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -108,6 +109,25 @@ def test_grpc_changes_neither_start_nor_outlast_a_transition(azure: Azure) -> No
         client.purge_deleted_secret(f"vaults/{azure.vault}/secrets/db-password")
     azure.secrets().set_secret("db-password", VALUE)
     assert azure.findings() == set()
+
+
+@pytest.mark.parametrize("is_enforced", [False, True])
+@pytest.mark.parametrize("host", ["vault.azure.net", "managedhsm.azure.net", "storage.azure.com"])
+def test_grpc_needs_a_token_for_a_vault_or_a_managed_hsm(azure: Azure, host: str, is_enforced: bool) -> None:
+    azure.enforce(*["token-audience"] * is_enforced)
+    is_wrong = host.startswith("storage")
+    token = azure.credential.get_token(f"https://{host}/.default").token
+    outcome = pytest.raises(Unauthenticated, match=host) if is_wrong and is_enforced else nullcontext()
+    with Pool(azure.pool.connection, token=token) as client, outcome:
+        client.set_secret(f"vaults/{azure.vault}/secrets/db-password", VALUE)
+    assert azure.findings() == ({"token-audience"} if is_wrong else set())
+
+
+def test_resource_manager_checks_the_audience_at_the_pools_own_url(azure: Azure) -> None:
+    azure.enforce("token-audience")
+    azure.manage("GET", None)
+    with pytest.raises(requests.HTTPError, match="401"):
+        azure.manage("GET", None, scope="https://storage.azure.com/.default")
 
 
 def test_a_rejected_request_changes_nothing_and_names_its_rule(azure: Azure) -> None:

@@ -13,7 +13,7 @@ from hsm_pool.partition.core.access.roles import CRYPTO_AUDITOR
 from security_domain import officers
 from tests.support.rest_client import RestClient
 from tests.support.running_pool import PoolAccess, TestOfficer, mhsm
-from tests.support.vault_client import VaultClient, body_of
+from tests.support.vault_client import VaultClient
 
 READER = "reader"
 VAULT = "payments"
@@ -59,9 +59,7 @@ def create_objects(pool: PoolAccess) -> None:
         }
         client.create_certificate(f"vaults/{VAULT}/certificates/web", policy)
     azure = VaultClient(RestClient(pool, name="development"), VAULT)
-    body_of(azure("PUT", "/secrets/scratch", {"value": "v"}))
-    body_of(azure("DELETE", "/secrets/scratch"))
-    azure("DELETE", "/deletedsecrets/scratch")  # Azure would still be deleting it
+    assert azure("POST", "/keys/scratch/create", {"kty": "oct"}).status == 400  # a finding
     with pool.client(READER) as reader, contextlib.suppress(PermissionDenied):
         reader.get_secret(f"vaults/{VAULT}/secrets/db-password")
 

@@ -15,7 +15,7 @@ from hsm_pool.node.provisioning import ports
 from tests.integration.console import served
 from tests.support.gateway_client import GatewayClient
 from tests.support.running_pool import until
-from tests.support.vault_client import body_of
+from tests.support.vault_client import body_of, whole_vault
 from tests.support.webhook import SECONDS, Webhook
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.shared_pool("testing")]
@@ -32,9 +32,8 @@ def subscribe(owner, webhook):
     group = f"{owner.subscription}/resourceGroups/shop"
     topic = f"{group}/providers/Microsoft.EventGrid/systemTopics/topic"
     put(group)
-    source = put(f"{group}/providers/Microsoft.KeyVault/vaults/shop-vault", enableRbacAuthorization=True)[
-        "id"
-    ]
+    vault = f"{group}/providers/Microsoft.KeyVault/vaults/shop-vault"
+    source = body_of(owner.call("PUT", vault, whole_vault(enableRbacAuthorization=True)))["id"]
     put(topic, source=source, topicType="Microsoft.KeyVault.vaults")
     put(f"{topic}/eventSubscriptions/rotation", **webhook.properties("?code=hidden"))
     return topic

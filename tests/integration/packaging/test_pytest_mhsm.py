@@ -93,7 +93,7 @@ def test_the_suite_of_the_full_plugin_passes(machine, tmp_path):
     light_plugin.copy_suite(tmp_path / "project")
     versions = "import sys, google.protobuf as p; print(sys.version_info[:2], p.__version__)"
     assert machine.run("python", "-c", versions).stdout == "(3, 10) 3.20.3\n"
-    command = [*machine.enter, *PYTEST, "-k", "not grpc", "--numprocesses=2", "--mhsm-strict"]
+    command = [*machine.enter, *PYTEST, "-k", "not grpc", "--numprocesses=2", "--mhsm-no-strict"]
     ended = subprocess.run(command, env=machine.variables, capture_output=True, text=True, check=False)
     light_plugin.check_passed_with_one_finding(ended.stdout)
 

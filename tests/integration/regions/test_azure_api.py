@@ -112,9 +112,8 @@ def test_resource_manager_and_its_services_while_the_first_pool_is_stopped(
     group = f"{owner.subscription}/resourceGroups/shop"
     body_of(owner.call("PUT", group, PLACED))
     account = f"{group}/providers/Microsoft.Storage/storageAccounts/shop"
-    identity = body_of(owner.call("PUT", account, PLACED | {"identity": {"type": "SystemAssigned"}}))[
-        "identity"
-    ]
+    body = PLACED | {"sku": {"name": "Standard_LRS"}, "identity": {"type": "SystemAssigned"}}
+    identity = body_of(owner.call("PUT", account, body))["identity"]
     with regions.primary.client("administrator") as administrator:
         administrator.create_role_assignment(identity["principalId"], CRYPTO_USER.role_definition_id)
     body_of(owner.call("POST", f"{KEYS}/root/create", {"kty": "RSA-HSM"}))

@@ -20,6 +20,7 @@ from hsm_pool.partition.runtime.jobs.housekeeping import Housekeeper
 from tests.support.in_process.pool import InProcessPool
 from tests.support.rest_client import Reply, RestClient
 from tests.support.running_pool import TestOfficer, until
+from tests.support.vault_client import whole_vault
 
 pytestmark = pytest.mark.slow
 
@@ -60,10 +61,14 @@ class Vault:
         self.name = f"child{next(_numbers)}"
         self.group = f"{S}/resourceGroups/{self.name}-group"
         self.id = f"{self.group}{PROVIDER}/vaults/{self.name}"
-        ok(arm(self.administrator, "PUT", self.id, {"enableRbacAuthorization": True}, location="West Europe"))
+        properties = whole_vault(enableRbacAuthorization=True)["properties"]
+        ok(arm(self.administrator, "PUT", self.id, properties, location="West Europe"))
 
     def call(self, method: str, path: str = "", properties: Any = None, **body: Any) -> Reply:
         return arm(self.administrator, method, self.id + path, properties, **body)
+
+    def put(self, **properties: Any) -> Reply:
+        return self.call("PUT", **whole_vault(**properties))
 
     def data(self, method: str, path: str, client: RestClient | None = None) -> Reply:
         return (client or self.administrator).call(method, path, Host=f"{self.name}.vault.localhost")
@@ -250,8 +255,9 @@ def test_a_vault_is_returned_as_azure_normalizes_it(vault: Vault) -> None:
     rules = {"defaultAction": "deny", "ipRules": [{"value": "203.0.113.7"}]}
     rules |= {"virtualNetworkRules": [{"id": "/subscriptions/s/resourceGroups/Net"}]}
     policy = {"objectId": str(uuid.uuid4()), "applicationId": "", "permissions": {"keys": None}}
-    given = {"networkAcls": rules, "sku": {"name": "premium"}, "accessPolicies": [policy]}
-    found = ok(vault.call("PUT", "", given | {"createMode": "default", "enableSoftDelete": True}))
+    policy["tenantId"] = whole_vault()["properties"]["tenantId"]
+    given = {"networkAcls": rules, "accessPolicies": [policy]}
+    found = ok(vault.put(**given, createMode="default", enableSoftDelete=True))
     assert (found["location"], found["properties"]["publicNetworkAccess"]) == ("westeurope", "Enabled")
     assert found["properties"]["sku"] == {"family": "A", "name": "premium"}
     assert found["properties"]["networkAcls"] == {
@@ -260,7 +266,7 @@ def test_a_vault_is_returned_as_azure_normalizes_it(vault: Vault) -> None:
         "ipRules": [{"value": "203.0.113.7/32"}],
         "virtualNetworkRules": [{"id": "/subscriptions/s/resourcegroups/net"}],
     }
-    assert "networkAcls" not in ok(vault.call("PUT", "", {"networkAcls": {}}))["properties"]
+    assert "networkAcls" not in ok(vault.put(networkAcls={}))["properties"]
 
 
 def test_a_deleted_vault_is_only_in_its_location(vault: Vault) -> None:
@@ -270,7 +276,7 @@ def test_a_deleted_vault_is_only_in_its_location(vault: Vault) -> None:
 
     vault.call("DELETE")
     assert vault.call("GET").code == vault.call("GET", "/secrets").code == "ResourceNotFound"
-    assert vault.call("PUT", "", {}).code == "ConflictError"
+    assert vault.put().code == "ConflictError"
     assert at("eastus", "GET").code == at("eastus", "POST", "/purge").code == "ResourceNotFound"
     assert [at("West%20Europe", "GET").status, at("westeurope", "POST", "/purge").status] == [200, 200]
 
@@ -282,7 +288,7 @@ def test_lists_are_filtered_and_paged(vault: Vault) -> None:
         return [[item["name"] for item in page["value"]], *(names(link) if link else [])]
 
     vaults = f"{vault.group}{PROVIDER}/vaults"
-    ok(arm(vault.administrator, "PUT", f"{vaults}/Tagged", {}, tags={"a": "b"}))
+    ok(arm(vault.administrator, "PUT", f"{vaults}/Tagged", **whole_vault(), tags={"a": "b"}))
     for name in "abc":
         vault.call("PUT", f"/secrets/{name}", {"value": ""})
     assert names(f"{vaults}?$top=1") == [[vault.name], ["Tagged"]]

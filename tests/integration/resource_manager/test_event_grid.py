@@ -22,7 +22,7 @@ from hsm_pool.errors import InvalidField
 from tests.support.azure_rbac import SECRETS_USER, Principal
 from tests.support.rest_client import RestClient
 from tests.support.running_pool import until
-from tests.support.vault_client import VaultClient, body_of
+from tests.support.vault_client import VaultClient, body_of, whole_vault
 from tests.support.webhook import SECONDS, Webhook
 from tests.unit.cloud.resource_manager import APPLICATION, Cloud, S
 
@@ -62,7 +62,7 @@ class Site:
         self.vault = f"{self.group}/providers/Microsoft.KeyVault/vaults/{self.name}"
         self.topic = f"{self.group}/providers/Microsoft.EventGrid/systemTopics/topic"
         self.put(self.group)
-        self.vault_id = self.put(self.vault, enableRbacAuthorization=True)["id"]
+        self.vault_id = self.put(self.vault, **whole_vault(enableRbacAuthorization=True)["properties"])["id"]
 
     def start(self):
         self.cloud = Cloud(self.directory, self.link, self.written)

@@ -10,11 +10,11 @@ from tests.support.endpoint_site import (
     BLOCKED,
     CLOSED,
     CONTRIBUTOR,
-    PLACED,
     Site,
     status_of,
 )
 from tests.support.rest_client import RestClient
+from tests.support.vault_client import whole_vault
 
 pytestmark = pytest.mark.slow
 
@@ -83,7 +83,7 @@ def test_a_connection_survives_changes_to_the_vault_but_not_its_deletion(site):
     assert site.data() == 200
     site.cloud.call("DELETE", site.vault).result()
     assert site.cloud.code("DELETE", site.endpoint) == 200
-    site.cloud.call("PUT", site.vault, {**PLACED, "properties": {"createMode": "recover"}}).result()
+    site.cloud.call("PUT", site.vault, whole_vault(createMode="recover")).result()
     assert (site.data(), site.connections()) == (BLOCKED, [])
 
 

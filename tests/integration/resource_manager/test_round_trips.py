@@ -17,7 +17,7 @@ from hsm_pool.partition.core.access.vault_access import SECRETS_USER, VAULT_ADMI
 from hsm_pool.partition.store import peers
 from tests.support.in_process.pool import InProcessPool
 from tests.support.rest_client import Reply, RestClient
-from tests.support.vault_client import body_of
+from tests.support.vault_client import body_of, whole_vault
 
 pytestmark = pytest.mark.slow
 
@@ -27,7 +27,7 @@ SUBSCRIPTION = "/subscriptions/any"
 VAULTS = f"{SUBSCRIPTION}/resourceGroups/g/providers/Microsoft.KeyVault/vaults"
 ASSIGNMENTS = "/providers/Microsoft.Authorization/roleAssignments"
 DEFINITIONS = "/providers/Microsoft.Authorization/roleDefinitions"
-RBAC = {"properties": {"enableRbacAuthorization": True}}
+RBAC = whole_vault(enableRbacAuthorization=True)
 
 
 class Client:
@@ -65,7 +65,7 @@ def policy(principal: str, **permissions: list[str]) -> dict[str, Any]:
 
 
 def with_policies(*policies: Any, **more: Any) -> dict[str, Any]:
-    return {"properties": {"tenantId": TENANT, "accessPolicies": list(policies), **more}}
+    return whole_vault(accessPolicies=list(policies), **more)
 
 
 def written_part(read: Any, written: Any) -> Any:
@@ -256,12 +256,12 @@ def test_details_are_not_stored_while_an_older_partition_runs(
         ("localhost:8443", "https://data.vault.localhost:8443/"),
     ],
 )
-def test_vault_uri_and_default_tenant(client: Client, host: str, uri: str) -> None:
+def test_vault_uri_and_tenant(client: Client, host: str, uri: str) -> None:
     properties = body_of(client(host, "GET", f"{VAULTS}/data"))["properties"]
     subscription = body_of(client(host, "GET", SUBSCRIPTION))
     (tenant,) = body_of(client(host, "GET", "/tenants"))["value"]
     assert (properties["vaultUri"], subscription["id"]) == (uri, SUBSCRIPTION)
-    assert properties["tenantId"] == subscription["tenantId"] == tenant["tenantId"]
+    assert (properties["tenantId"], subscription["tenantId"]) == (TENANT, tenant["tenantId"])
 
 
 @pytest.mark.parametrize("place", ["vault", "vault-of-an-earlier-release", "hsm"])
@@ -278,10 +278,11 @@ def test_an_implicit_role_can_be_assigned_explicitly(
         host, role = ARM, VAULT_ADMINISTRATOR
     path, body = f"{scope}{ASSIGNMENTS}/{uuid.uuid4()}", assignment(role, client.principal)
     created = body_of(client(host, "PUT", path, body))
-    assert body_of(client(host, "PUT", path, body)) == body_of(client(host, "GET", path)) == created
+    assert client(host, "PUT", path, body).status == (201 if scope else 400)
+    assert body_of(client(host, "GET", path)) == created
     duplicate = client(host, "PUT", f"{scope}{ASSIGNMENTS}/{uuid.uuid4()}", body)
-    assert (duplicate.status, duplicate.code) == (409, "RoleAssignmentExists" if scope else "Conflict")
-    assert client(host, "PUT", path, assignment(role, BOB)).status == (400 if scope else 409)
+    assert (duplicate.status, duplicate.code) == (409 if scope else 400, "RoleAssignmentExists")
+    assert client(host, "PUT", path, assignment(role, BOB)).status == 400
     assert body_of(client(host, "DELETE", path)) == created
     assert client(host, "GET", path).status == 404
     # Terraform deletes the assignment first unless the keys depend on it.

@@ -60,7 +60,7 @@ def test_vaults_and_the_hsm_have_their_own_rotation_minimums(owner: RestSession)
         (rotation_policy("P27D", timeAfterCreate="P7D"), 400, 400),
         (rotation_policy("P28D", timeBeforeExpiry="P22D"), 400, 400),
         (rotation_policy("P28D", timeBeforeExpiry="P21D"), 200, 400),
-        (rotation_policy("P29D", timeBeforeExpiry="P1D"), 200, 200),
+        (rotation_policy("P29D", timeBeforeExpiry="P1D"), 400, 200),
     ]
     vaults = ("source", "")
     for vault in vaults:

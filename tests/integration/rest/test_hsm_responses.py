@@ -14,7 +14,7 @@ from hsm_pool.partition.store import record_levels
 from hsm_pool.tools.external_key_manager.pool_side import PoolSide
 from security_domain.encoding import encode
 from tests.support.in_process.pool import InProcessPool
-from tests.support.rest_client import Reply, RestClient
+from tests.support.rest_client import Reply, RestClient, allow_ekm
 from tests.support.rest_session import RestSession, audited_status
 from tests.support.role_tables import GUIDS
 from tests.support.running_pool import TestOfficer
@@ -39,6 +39,7 @@ def owner(api_pool: InProcessPool) -> Iterator[RestSession]:
 @pytest.fixture(scope="module")
 def hsm(api_pool: InProcessPool) -> RestClient:
     """A caller with all roles, whose responses are validated against the OpenAPI document."""
+    allow_ekm(api_pool)
     return RestClient(api_pool, name="development")
 
 
@@ -160,8 +161,8 @@ def findings(pool: InProcessPool) -> set[str]:
     return rules & {"assignment-exists", "data-action"}
 
 
-def enforce(pool: InProcessPool, monkeypatch: pytest.MonkeyPatch, rule: str) -> None:
-    monkeypatch.setattr(pool.servers[0].services.compatibility, "strict_rules", (rule,))
+def enforce(pool: InProcessPool, monkeypatch: pytest.MonkeyPatch, *rules: str) -> None:
+    monkeypatch.setattr(pool.servers[0].services.compatibility, "strict_rules", rules)
 
 
 def assign(hsm: RestClient, role: str, principal: str, name: str = "") -> Reply:
@@ -180,6 +181,7 @@ def test_a_repeated_assignment_is_a_finding_or_an_error(
 ) -> None:
     grant = GUIDS["Crypto User"], str(uuid.uuid4())
     name = str(uuid.uuid4())
+    enforce(api_pool, monkeypatch)
     findings(api_pool)
     assert (assign(hsm, *grant, name).status, findings(api_pool)) == (201, set())
     assert (assign(hsm, *grant).status, findings(api_pool)) == (409, set())
@@ -193,15 +195,16 @@ def test_the_external_key_manager_needs_its_own_role(
     api_pool: InProcessPool, hsm: RestClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path = "/ekm/privateendpoint"
-    operator = RestClient(api_pool, name="ekm-operator")
+    operator, administrator = RestClient(api_pool, name="ekm-operator"), RestClient(api_pool)
+    enforce(api_pool, monkeypatch)
     assert operator.call("GET", path).status == 403
     assert assign(hsm, GUIDS["EKM Administrator"], operator.principal).status == 201
     findings(api_pool)
     assert (operator.call("GET", path).status, findings(api_pool)) == (200, set())
-    assert (hsm.call("GET", path).status, findings(api_pool)) == (200, {"data-action"})
+    assert (administrator.call("GET", path).status, findings(api_pool)) == (200, {"data-action"})
     enforce(api_pool, monkeypatch, "data-action")
     assert operator.call("GET", path).status == 200
-    assert hsm.call("GET", path).code == "AccessDenied"
+    assert administrator.call("GET", path).code == "AccessDenied"
     for _ in range(2):  # the sample proxy assigns the role once
         assert PoolSide(api_pool.connection).client_certificate()
 
@@ -210,6 +213,7 @@ def test_custom_roles_may_use_the_former_ekm_names(
     api_pool: InProcessPool, hsm: RestClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     caller = RestClient(api_pool, name="ekm-reader")
+    enforce(api_pool, monkeypatch)
     findings(api_pool)
     role = define(hsm, dataActions=[f"{EKM}/read", f"{EKM}/delete/action"], notDataActions=[f"{EKM}/delete"])
     assert findings(api_pool) == {"data-action"}
@@ -223,6 +227,7 @@ def test_custom_roles_may_use_the_former_ekm_names(
 def test_ekm_grants_wait_for_older_partitions(
     api_pool: InProcessPool, hsm: RestClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    enforce(api_pool, monkeypatch)  # only then is an action's former name accepted
     replica = api_pool.servers[0].partition.serving().replica
     monkeypatch.setattr(replica.peers, "record_level", lambda: record_levels.EKM_ADMINISTRATOR - 1)
     assert assign(hsm, GUIDS["EKM Administrator"], str(uuid.uuid4())).code == "VersionsDiffer"
@@ -236,6 +241,7 @@ def test_ekm_endpoints_report_their_state_and_a_second_connection_is_rejected(
     host = "localhost:1"
     pool = make_api_pool(external_key_manager=host)
     pool.activate(officers, 2)
+    allow_ekm(pool, "administrator")
     call = RestClient(pool).call
     started = call("POST", "/ekm/privateendpoint/link", {"privateLinkServiceId": host}).value
     job = call("GET", f"/ekm/privateendpoint/operations/{started['jobId']}", version="").value

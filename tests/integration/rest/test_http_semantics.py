@@ -71,7 +71,7 @@ def servers(api_pool, tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict
                 "/keys?api-version=7.5",
                 "/rng?api-version=7.5",
                 b'{"count": 4}',
-                client.authorization,
+                client.authorization | {"Content-Type": "application/json"},
             ),
             "issuer": Server(
                 connection.token_issuer["issuer"],

@@ -97,6 +97,7 @@ def test_encrypt_and_decrypt_round_trip(user: RestClient, kind: dict[str, Any], 
     body_of(user.call("POST", f"{name}/create", kind))
     additional = b"" if algorithm.startswith("RSA") else b"beside"
     request = {"alg": algorithm, "value": encoded(b"text"), "aad": encoded(additional)}
+    request |= {"iv": encoded(bytes(16))} if "CBC" in algorithm else {}
     sealed = body_of(user.call("POST", f"{name}/encrypt", request))
     back = {"aad": request["aad"], **{member: sealed[member] for member in sealed if member != "kid"}}
     assert decoded(body_of(user.call("POST", f"{name}/decrypt", back))["value"]) == b"text"

@@ -22,10 +22,10 @@ from security_domain.encoding import encode
 from tests.integration.rest.rejected_requests import cases
 from tests.integration.rest.rejected_requests.cases import paths, route_id, send
 from tests.support.in_process.pool import InProcessPool
-from tests.support.rest_client import DOWNLOAD, Reply, RestClient, download_body
+from tests.support.rest_client import DOWNLOAD, Reply, RestClient, allow_ekm, download_body
 from tests.support.rest_session import RestSession
 from tests.support.running_pool import until
-from tests.support.vault_client import VaultClient, body_of
+from tests.support.vault_client import VaultClient, body_of, whole_vault
 
 pytestmark = pytest.mark.slow
 
@@ -41,6 +41,7 @@ DATA = encode(bytes(32))
 def pool(make_api_pool, officers) -> InProcessPool:
     created = make_api_pool(external_key_manager=cases.EKM_HOST)
     created.activate(officers, 2)
+    allow_ekm(created)
     return created
 
 
@@ -58,7 +59,7 @@ def hsm(pool: InProcessPool) -> RestClient:
 
 @pytest.fixture(scope="module")
 def vault(hsm: RestClient) -> VaultClient:
-    body_of(arm(hsm, "PUT", VAULT, {"properties": {"tenantId": TENANT, "enableRbacAuthorization": True}}))
+    body_of(arm(hsm, "PUT", VAULT, whole_vault(enableRbacAuthorization=True)))
     return VaultClient(hsm, cases.VAULT)
 
 

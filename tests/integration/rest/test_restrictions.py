@@ -26,8 +26,8 @@ from hsm_pool.partition.core.access.vault_access import PERMISSIONS, SECRETS_USE
 from hsm_pool.partition.services.keys.external.external_keys import ExternalKeys
 from security_domain.encoding import decode, encode
 from tests.support.in_process.pool import InProcessPool
-from tests.support.rest_client import Reply, RestClient, download_body
-from tests.support.vault_client import VaultClient, body_of
+from tests.support.rest_client import Reply, RestClient, allow_ekm, download_body
+from tests.support.vault_client import VaultClient, body_of, whole_vault
 
 pytestmark = pytest.mark.slow
 
@@ -52,6 +52,7 @@ JWK = ECKey.generate_key("P-256").as_dict(private=True)
 def pool(make_api_pool, officers) -> InProcessPool:
     created = make_api_pool(external_key_manager=EKM_HOST)
     created.activate(officers, 2)
+    allow_ekm(created)
     return created
 
 
@@ -164,8 +165,7 @@ class Scenario:
         return self.send("PUT", f"{ROLES}/roleDefinitions/{uuid.uuid4()}", base, extra)
 
     def put_vault(self, extra: Any) -> Reply:
-        base = {"properties": {"tenantId": TENANT, "enableRbacAuthorization": True}}
-        return self.send("PUT", self.resource, base, extra)
+        return self.send("PUT", self.resource, whole_vault(enableRbacAuthorization=True), extra)
 
     def put_existing_vault(self, extra: Any) -> Reply:
         body_of(self.put_vault({}))
@@ -178,7 +178,7 @@ class Scenario:
     def recover_vault(self, extra: Any) -> Reply:
         body_of(self.put_policy({}))
         body_of(self.call("DELETE", self.resource))
-        return self.send("PUT", self.resource, {"properties": {"createMode": "recover"}}, extra)
+        return self.send("PUT", self.resource, whole_vault(createMode="recover"), extra)
 
     def patch_policy_vault(self, extra: Any) -> Reply:
         body_of(self.put_policy({}))
@@ -272,10 +272,8 @@ def user_reads_secret(scenario: Scenario, _: Any) -> bool:
 
 def purges_vault(scenario: Scenario, _: Any) -> bool:
     body_of(scenario.call("DELETE", scenario.resource))
-    deleted = (
-        f"/subscriptions/{TENANT}/providers/Microsoft.KeyVault/locations/l/deletedVaults/{scenario.name}"
-    )
-    return scenario.call("POST", f"{deleted}/purge").status == 200
+    deleted = f"/subscriptions/{TENANT}/providers/Microsoft.KeyVault/locations/westeurope/deletedVaults"
+    return scenario.call("POST", f"{deleted}/{scenario.name}/purge").status == 200
 
 
 def retains_90_days(scenario: Scenario, _: Any) -> bool:
@@ -370,7 +368,7 @@ FIELDS = [
     *accepted("create_key", {"tags": {"enabled": "no", "condition": "x"}, "newField": {"a": 1}}),
     *accepted("create_aes_key", {"crv": "P-256", "public_exponent": None}),
     *accepted("update_key", {"attributes": {"exportable": True, "key_size": 256, "created": 1}}),
-    *accepted("encrypt", {"alg": "A128CBC", "aad": "AAAA"}),
+    *accepted("encrypt", {"alg": "A128CBC", "iv": encode(bytes(16)), "aad": "AAAA"}),
     *accepted("wrap", {"aad": "", "iv": None}),
     # Secrets: as in Azure, exp and nbf are stored for the reader and do not prevent a read.
     *enforced(SECRETS, "attributes.enabled", False, gets("/secrets/s")),
@@ -449,7 +447,11 @@ FIELDS = [
     *rejected("recover_vault", "properties.publicNetworkAccess", "Disabled"),
     *rejected("recover_vault", "properties.enablePurgeProtection", True),
     *rejected("recover_vault", "properties.enableRbacAuthorization", True),
-    *rejected("recover_vault", "properties.accessPolicies", [{"objectId": OTHER}]),
+    *rejected(
+        "recover_vault",
+        "properties.accessPolicies",
+        [{"tenantId": TENANT, "objectId": OTHER, "permissions": {}}],
+    ),
     *accepted(
         f"{VAULT_WRITES} recover_vault",
         at(

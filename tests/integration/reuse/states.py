@@ -25,10 +25,10 @@ DIRECTORY = Path(os.environ["MHSM_DATA_DIR"])
 SECRET = "vaults/kv1/secrets/password"
 GROUP = "/resourceGroups/shop"
 LOCATION = {"location": "westeurope"}
+ACCOUNT = {**LOCATION, "sku": {"name": "Standard_LRS"}}
 connection = load_running(DIRECTORY)
 administrator, application = Pool(connection, "administrator"), Pool(connection, "application")
 cloud = CloudClient.of_principal(connection, "development")
-vault = CloudClient.of_principal(connection, "development", "vault.azure.net")
 
 
 def mhsm(*arguments):
@@ -36,7 +36,7 @@ def mhsm(*arguments):
 
 
 def rest(method, path, body=None):
-    return vault.call(method, f"{path}?api-version=7.5", body, "kv1.vault.azure.net")
+    return cloud.call(method, f"{path}?api-version=7.5", body, "kv1.vault.azure.net")
 
 
 def resource(change, path, body=LOCATION):
@@ -162,8 +162,8 @@ def additional_hsms(change):
 
 def blobs(change):
 
-    if resource(change, f"{GROUP}/providers/Microsoft.Storage/storageAccounts/shop"):
-        token = CloudClient.of_principal(connection, "development", "storage.azure.com")._token
+    if resource(change, f"{GROUP}/providers/Microsoft.Storage/storageAccounts/shop", ACCOUNT):
+        token = cloud._token("storage.azure.com")
         url = "https://shop.blob.core.windows.net/files?restype=container"
         urlopen(Request(url, headers={"Authorization": f"Bearer {token}"}, method="PUT")).close()
     return list(DIRECTORY.glob("token-issuer/blobs/*"))

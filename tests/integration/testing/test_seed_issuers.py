@@ -28,7 +28,7 @@ def test_a_reset_restores_the_seeded_keys(testing_pool, tmp_path):
         return change.action
 
     def key_ids():
-        graph = CloudClient.of_principal(administrator.connection, development_client.NAME, GRAPH)
+        graph = CloudClient.of_principal(administrator.connection, development_client.NAME)
         return {item["issuer"]: item["keys"][0]["kid"] for item in graph.items("/_mhsm/issuers", GRAPH)}
 
     with testing_pool.client("administrator") as administrator:

@@ -493,6 +493,7 @@ def test_a_list_survives_a_purge_after_its_page_was_read(api_pool, web, other, m
         return page
 
     monkeypatch.setattr(objects, "list_versions", list_then_purge)
+    monkeypatch.setattr(api_pool.servers[0].services.compatibility, "strict_rules", ())  # no empty first page
     if api == "REST":
         assert len(web.ok("GET", "/versions")["value"]) == 1
     else:

@@ -23,7 +23,7 @@ from tests.integration.console import served
 from tests.support.core_commands import MATERIAL, oid
 from tests.support.in_process.pool import InProcessPool
 from tests.support.rest_client import RestClient
-from tests.support.vault_client import VaultClient
+from tests.support.vault_client import VaultClient, whole_vault
 
 VAULT = "properties"
 SECRETS = f"vaults/{VAULT}/secrets"
@@ -93,7 +93,7 @@ def test_resource_manager(api_pool: InProcessPool, declared: Property) -> None:
         assert reply.status in {200, 201}, reply.value
         return reply.value["properties"]
 
-    call("PUT", vault, sku={"family": "A", "name": "standard"}, enableRbacAuthorization=True)
+    call("PUT", vault, **whole_vault(enableRbacAuthorization=True)["properties"])
     assert call("PUT", f"{vault}/secrets/a", value="value", **{field: "first"})[field] == "first"
     assert call("PUT", f"{vault}/secrets/a", value="value", **{field: "second"})[field] == "second"
     assert call("PATCH", f"{vault}/secrets/a", value="other")[field] == "second"

@@ -75,7 +75,7 @@ def test_secret_lifecycle_matches_azure(vaults: dict[str, VaultClient]) -> None:
     refused = call("GET", f"/secrets/life/{version}")
     assert (refused.status, refused.value["error"]["innererror"]) == (403, {"code": "SecretDisabled"})
     listed = body_of(call("GET", "/secrets/life/versions"))["value"]
-    assert [one["id"] for one in listed] == [first["id"], second["id"]]
+    assert [one["id"] for one in listed] == sorted([first["id"], second["id"]])
     for kind in ("secrets", "keys", "certificates"):
         assert body_of(call("GET", f"/{kind}/none/versions")) == {"value": [], "nextLink": None}
     deleted = body_of(call("DELETE", "/secrets/life"))
@@ -508,12 +508,15 @@ def test_a_vault_is_managed_through_azure_resource_manager(pool: RunningPool) ->
     properties["enableRbacAuthorization"] = False
     permissions = {"secrets": ["Get"], "keys": [], "certificates": []}
     policy = {"tenantId": tenant, "objectId": reader.principal, "permissions": permissions}
-    changed = call("PUT", path, {"location": "x", "properties": {**properties, "accessPolicies": [policy]}})
+    changed = call(
+        "PUT", path, {"location": "westeurope", "properties": {**properties, "accessPolicies": [policy]}}
+    )
     assert changed["properties"]["accessPolicies"][0]["permissions"]["secrets"] == ["Get"]
     assert VaultClient(reader, "by-arm")("GET", "/secrets/terraform").status == 200
     assert secret("GET", "/secrets/terraform").status == 403
     call("DELETE", path)
-    deleted = f"/subscriptions/{tenant}/providers/Microsoft.KeyVault/locations/x/deletedVaults/by-arm"
+    deleted = f"/subscriptions/{tenant}/providers/Microsoft.KeyVault/locations/westeurope"
+    deleted += "/deletedVaults/by-arm"
     assert call("GET", deleted)["properties"]["vaultId"] == path
     call("POST", f"{deleted}/purge", {})
     assert call("GET", f"{group}/providers/Microsoft.KeyVault/vaults")["value"] == []

@@ -28,9 +28,8 @@ class Exemptions:
         if not caller.is_owner:
             message = "Only the built-in owners, who may write every policy assignment, can be exempted."
             raise ApiError(403, "AuthorizationFailed", message)
-        token = self._principals.access_token(
-            self._principals.named(caller.name),
-            f"https://{azure_hosts.RESOURCE_MANAGER}/",
-            policy_exempt=True,
-        )
+        is_for_vaults = call.request.json().get("for_vaults") is True
+        audience = f"https://{azure_hosts.VAULT_DOMAIN if is_for_vaults else azure_hosts.RESOURCE_MANAGER}/"
+        principal = self._principals.named(caller.name)
+        token = self._principals.access_token(principal, audience, policy_exempt=True)
         return Response(200, {"access_token": token.value})

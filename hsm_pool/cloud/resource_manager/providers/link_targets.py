@@ -87,7 +87,7 @@ class HsmTarget:
         self._hsms = hsms
 
     def check(self, call: ArmCall, target: ResourceId, link: JsonFields, new: Connection) -> bool:
-        """Report what Azure rejects. Release 1.1 accepted these requests, so only strict mode does."""
+        """Report what Azure rejects."""
         action = f"{target.type}/{APPROVAL}/action"
         if _groups(link) != ["managedhsm"]:
             problem = "its groupIds must be managedhsm"

@@ -46,7 +46,7 @@ _PARENT_TYPES: Final = (vaults.TYPE, hsm_documents.TYPE)
 _OPERATION: Final = "kv-operation"
 """The query parameter with which a connection's URL gives the status of a change to it."""
 _UPDATING_SECONDS: Final = 20.0
-"""How long an approval or rejection is in progress in strict mode. az waits for about ten seconds."""
+"""How long an approval or rejection is in progress. az waits for about ten seconds."""
 
 
 class PrivateEndpoints:
@@ -62,7 +62,7 @@ class PrivateEndpoints:
         self._changing = threading.Lock()
         """Keeps another change from running between the writes to an endpoint and to its target."""
         self._decided_at: dict[str, float] = {}
-        """The monotonic time of each recent approval or rejection in strict mode, by the connection's key."""
+        """The monotonic time of each recent approval or rejection, by the connection's key."""
 
     def types(self) -> Sequence[ResourceType]:
         """Return the types. An endpoint's children, such as DNS zone groups, are recorded types."""

@@ -6,9 +6,13 @@ from functools import lru_cache
 
 import grpc
 
+from hsm_pool.common.azure import token_audience
+from hsm_pool.common.azure.compat_rules import TOKEN_AUDIENCE
 from hsm_pool.errors import Unauthenticated
+from hsm_pool.partition.services.compat.compatibility import Compatibility
 from hsm_pool.partition.services.pipeline.authorization import Caller, identify
 from hsm_pool.partition.services.pipeline.bearer_tokens import BearerAuthenticator
+from hsm_pool.partition.tokens import audiences
 
 
 class CertificateIdentities:
@@ -25,13 +29,23 @@ class CertificateIdentities:
 
 
 class TokenIdentities:
-    """Authenticates callers by the bearer token in the ``authorization`` metadata."""
+    """Authenticates callers by the bearer token in the ``authorization`` metadata.
 
-    def __init__(self, authenticator: BearerAuthenticator) -> None:
+    One call can address both the Managed HSM and vaults, so a token for either is accepted.
+    """
+
+    def __init__(self, authenticator: BearerAuthenticator, compatibility: Compatibility) -> None:
+        self._compatibility = compatibility
         self._authenticator = authenticator
 
     def __call__(self, context: grpc.ServicerContext) -> Caller:
         presented = [value for name, value in context.invocation_metadata() if name == "authorization"]
         if len(presented) != 1 or not isinstance(presented[0], str):
             raise Unauthenticated("the authorization metadata must contain exactly one bearer token")
-        return self._authenticator.identify(presented[0])
+        caller = self._authenticator.identify(presented[0])
+        if caller.audience and not audiences.is_key_vault(caller.audience):
+            message = token_audience.mismatch(caller.audience, " or ".join(audiences.Service))
+            self._compatibility.record(TOKEN_AUDIENCE, "", message)
+            if self._compatibility.enforces(TOKEN_AUDIENCE):
+                raise Unauthenticated(TOKEN_AUDIENCE.explanation(message))
+        return caller

@@ -10,7 +10,7 @@ import grpc
 from grpc_health.v1 import health_pb2
 
 from hsm_pool import limits
-from hsm_pool.common.azure import compat_rules
+from hsm_pool.common.azure import strictness
 from hsm_pool.common.health.disk_reports import DiskReport, DiskVersion
 from hsm_pool.common.health.node_condition import OBSTACLE_LENGTH_MAX, NodeCondition, Obstacle
 from hsm_pool.common.network import inner_channels
@@ -55,9 +55,7 @@ class PoolService:
             state_reason=status.reason,
             incarnation=status.incarnation,
             sealing=status.sealing,
-            strict_rules=compat_rules.enforced(
-                strict=self._settings.strict, exceptions=self._settings.strict_except
-            ),
+            strict_rules=strictness.enforced_rules(self._settings),
             testing=status.testing,
             isolated=inner_channels.SWITCH.is_cut,
             store_version=status.store_version,

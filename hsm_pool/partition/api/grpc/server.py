@@ -294,7 +294,9 @@ class PlaneServers:
                     tokens.endpoint,
                     self._sweeper.add_listener("gRPC for clients with tokens", budget.client),
                     settings.client_plane,
-                    client_interceptor(TokenIdentities(BearerAuthenticator(verifier))),
+                    client_interceptor(
+                        TokenIdentities(BearerAuthenticator(verifier), services.compatibility)
+                    ),
                     client_plane,
                     backlog=Backlog(_CLIENT_THREADS, limits.CLIENT_CALLS_MAX),
                     filters=(WatchNeedsToken(),),

@@ -91,7 +91,7 @@ class BackupRoutes:
         return _job_response(request, job, operation, 202)
 
     def _check_signature(self, storage: Storage, kind: Kind, user_agent: str) -> Storage:
-        """Report a malformed SAS. In strict mode, a pre-check then starts and fails; other jobs get a 400."""
+        """Report a malformed SAS. If that is enforced, a pre-check starts and fails; other jobs get a 400."""
         fields = parse_qs(storage.shared_access_signature.removeprefix("?"))
         has_expiry = "se" in fields or "si" in fields  # a stored access policy can hold the expiry
         if storage.managed_identity or (has_expiry and "sig" in fields):

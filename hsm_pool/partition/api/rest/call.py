@@ -46,7 +46,7 @@ _DIGITS_MAX: Final = 9
 _SKIP_TOKEN: Final = "$skiptoken"  # noqa: S105 - the name of a parameter
 _SKIP_TOKEN_LENGTH_MAX: Final = 512
 FIRST_PAGE: Final = "."
-"""The page position that means "start from the beginning". In strict mode a list begins with an empty page,
+"""The page position that means "start from the beginning". A vault's list begins with an empty page,
 whose nextLink contains this position.
 """
 _PAGING_PARAMETERS: Final = {"api-version", _SKIP_TOKEN}

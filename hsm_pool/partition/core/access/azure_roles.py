@@ -255,7 +255,7 @@ def find(view: View, role_definition_id: str) -> RoleDefinitionRecord | None:
 
 
 def withdrawn_actions(permissions: AzurePermissions) -> tuple[str, ...]:
-    """Return the actions that Azure has removed from a built-in role. Only strict mode denies them."""
+    """Return the actions that Azure has removed from a built-in role. A rule denies them."""
     return (_DEPLOYMENTS,) if permissions is BUILT_IN[_VAULT_READER].azure else ()
 
 

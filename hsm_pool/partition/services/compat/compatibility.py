@@ -15,7 +15,7 @@ from functools import partial
 
 from hsm_pool import limits
 from hsm_pool.common.audit import run_tags
-from hsm_pool.common.azure import cloud_identity, compat_rules
+from hsm_pool.common.azure import cloud_identity, compat_rules, strictness
 from hsm_pool.common.azure.azure_policy.model import Violation
 from hsm_pool.common.azure.compat_rules import CompatRule
 from hsm_pool.errors import InvalidField, MHSMError, PermissionDenied
@@ -76,7 +76,7 @@ class Compatibility:
         self._partition = partition
         self._peers = PeerBroadcast(settings)
         self._findings = FindingLog()
-        self.strict_rules = compat_rules.enforced(strict=settings.strict, exceptions=settings.strict_except)
+        self.strict_rules = strictness.enforced_rules(settings)
         cloud = cloud_identity.load(settings)
         self._hsm_name = cloud.hsm_name.lower() if cloud else ""
         self.tenant_id = str(uuid.UUID(settings.pool_id))
@@ -88,7 +88,7 @@ class Compatibility:
         self._peers.close()
 
     def enforces(self, rule: CompatRule) -> bool:
-        """Return whether a request that violates the rule gets Azure's response (strict mode)."""
+        """Return whether a request that violates the rule gets Azure's response."""
         return rule.name in self.strict_rules
 
     # -- findings ------------------------------------------------------------------------

@@ -66,7 +66,8 @@ def test_rest_requests_are_recorded_and_reported(pool, administrator):
     assert app.call("DELETE", "/keys/signer", **{"User-Agent": "shop/1"}).status == 403
     VaultClient(app, "legacy")("GET", "/keys")
 
-    first, cached, _, listed, _, deleted, _ = records = [call.record["properties"] for call in calls.find()]
+    records = [call.record["properties"] for call in calls.find()]
+    first, cached, _, _, listed, _, deleted, _ = records  # the list has two pages
     assert first == cached
     assert first["checkedScopes"] == ["/vaults/kv1/secrets/db"]
     assert first["requestUri"] == f"https://kv1.vault.localhost:{app.port}/secrets/db?api-version=2026-04-01"
@@ -77,7 +78,7 @@ def test_rest_requests_are_recorded_and_reported(pool, administrator):
     assert report["incomplete"] == report["warnings"] == []
     assert counts(report) == {
         ("kv1", "secrets/getSecret/action"): 3,
-        ("kv1", "secrets/readMetadata/action"): 1,
+        ("kv1", "secrets/readMetadata/action"): 2,
         ("legacy", "keys/read"): 1,
     }
     hsm = report["managed_hsm"]

@@ -22,6 +22,7 @@ from security_domain.encoding import encode
 from tests.support.rest_client import Reply
 from tests.support.rest_session import RestSession
 from tests.support.role_tables import GUIDS
+from tests.support.vault_client import whole_vault
 from tests.unit.partition.pki.external_ca import sign_csr
 from tests.unit.partition.pki.sample_keys import NOW_MS, key
 
@@ -433,7 +434,10 @@ def _ekm_endpoint(context: Context) -> Valid:
     return Valid({"endpoint": "one"})
 
 
-_STORAGE = {"storageResourceUri": "https://localhost/account/container", "token": "sig=1"}
+_STORAGE = {
+    "storageResourceUri": "https://localhost/account/container",
+    "token": "sp=crdwl&se=2099&sig=1",
+}
 """Never contacted: the test records jobs instead of passing them to the courier."""
 
 
@@ -458,7 +462,9 @@ def _access_policies() -> list[dict[str, Any]]:
 def _existing_vault(context: Context) -> tuple[dict[str, str], str]:
     names = {**_IN_GROUP, "name": new_name(), "location": "local", "operation": "add"}
     path = _VAULT.replace("<", "{").replace(">", "}").format(**names)
-    context.ok("PUT", path, {"properties": {"tenantId": TENANT, "enableRbacAuthorization": False}})
+    context.ok(
+        "PUT", path, whole_vault(tenantId=TENANT, enableRbacAuthorization=False) | {"location": "local"}
+    )
     return names, path
 
 

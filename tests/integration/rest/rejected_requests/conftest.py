@@ -30,7 +30,7 @@ def session(pool) -> Iterator[RestSession]:
     with contextlib.closing(RestSession(pool, "owner")) as owner:
         with pool.client("administrator") as administrator:
             administrator.create_vault(VAULT, administrators=[owner.principal])
-            for role in ("Administrator", "Crypto Officer", "Crypto User"):
+            for role in ("Administrator", "Crypto Officer", "Crypto User", "EKM Administrator"):
                 administrator.create_role_assignment(owner.principal, GUIDS[role], "/")
         yield owner
 

@@ -266,6 +266,7 @@ def test_the_command_to_reproduce_a_run_has_every_option():
         "seed_file": Path("a b.yaml"),
         "principal": "app",
         "allowed_hosts": ("*.org",),
+        "strict_options": ("--no-strict",),
     }
     plan = Plan(("program",), (), program="echo $HOME; true", isolate=True, **options)
     assert set(shlex.split(plan.command(Path("my pool")))) >= {
@@ -273,6 +274,7 @@ def test_the_command_to_reproduce_a_run_has_every_option():
         "--name=contoso",
         "--seed-file=a b.yaml",
         "--as=app",
+        "--no-strict",
         "--isolate",
         "--allow-host=*.org",
         "--data-dir=my pool",

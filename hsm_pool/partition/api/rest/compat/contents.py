@@ -124,7 +124,7 @@ def check_declared_type(
 
 
 def report(request: RestCall, compatibility: Compatibility, violation: Violation) -> None:
-    """Record a violation that a handler has found, and raise its error in strict mode."""
+    """Record a violation that a handler has found, and raise its error if the rule is enforced."""
     user_agent = request.http.headers.get("user-agent", "")
     compatibility.record(violation.rule, request.call.vault, violation.message, user_agent)
     if compatibility.enforces(violation.rule):
@@ -141,7 +141,7 @@ def _ekm_update(request: RestCall, _: Compatibility) -> Iterator[Violation]:
 
 
 def with_import_key_expiry(new: NewKey, compatibility: Compatibility) -> NewKey:
-    """In strict mode, give a vault's new key exchange key Azure's default expiry date, unless it has one.
+    """If enforced, give a vault's new key exchange key Azure's default expiry date, unless it has one.
 
     Such a key has the ``import`` operation, and is used to import other keys (bring your own key).
     """

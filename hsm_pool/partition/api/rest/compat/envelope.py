@@ -2,21 +2,14 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from functools import lru_cache
-from typing import Final
 
-from hsm_pool.common.azure import compat_rules
+from hsm_pool.common.azure import azure_hosts, compat_rules, token_audience
 from hsm_pool.partition.api.rest.compat import api_versions
 from hsm_pool.partition.api.rest.compat.violations import Violation
 from hsm_pool.partition.api.rest.vault_hosts import vault_of
 from hsm_pool.partition.tokens import audiences
-
-_SHOWN_AUDIENCE: Final = re.compile(r"[a-z]{1,10}://[A-Za-z0-9.:-]{1,100}/?|[0-9a-fA-F-]{36}")
-"""Matches the token audiences that are safe to quote in a finding. Other values are not quoted, because a
-client can put any text into the scope that it requests.
-"""
 
 
 @lru_cache(maxsize=1_024)
@@ -40,18 +33,31 @@ def check(
     return tuple(violations)
 
 
+def check_management(host: str, audience: str) -> Iterator[Violation]:
+    """Check a Resource Manager request at the pool's own URL, whose challenge names the Managed HSM."""
+    manager = azure_hosts.RESOURCE_MANAGER
+    if not (_is_for_data_plane(host, audience) or token_audience.is_for(manager, audience)):
+        message = token_audience.mismatch(audience, f"https://{manager}")
+        yield Violation(compat_rules.TOKEN_AUDIENCE, message, 401, "InvalidAuthenticationTokenAudience")
+
+
 def _check_audience(host: str, audience: str) -> Iterator[Violation]:
-    service = audiences.service_for(vault_of(host))
-    if not audience or audience in audiences.accepted(service.value, service):
+    if _is_for_data_plane(host, audience):
         return
-    # For a local host name, the challenge names the host's domain as the resource.
-    if audience.lower().removesuffix("/") == f"https://{host.lower().partition('.')[2]}":
-        return
-    shown = audience if _SHOWN_AUDIENCE.fullmatch(audience) else "another resource"
+    expected = audiences.service_for(vault_of(host)).value
+    shown = token_audience.shown(audience)
     yield Violation(
         compat_rules.TOKEN_AUDIENCE,
-        f"sent a token for {shown} instead of {service.value}",
+        token_audience.mismatch(audience, expected),
         401,
         "Unauthorized",
-        azure_text=f"AKV10022: Invalid audience. Expected {service.value}, found: {shown}.",
+        azure_text=f"AKV10022: Invalid audience. Expected {expected}, found: {shown}.",
     )
+
+
+def _is_for_data_plane(host: str, audience: str) -> bool:
+    service = audiences.service_for(vault_of(host))
+    if not audience or audience in audiences.accepted(service.value, service):
+        return True
+    # For a local host name, the challenge names the host's domain as the resource.
+    return audience.lower().removesuffix("/") == f"https://{host.lower().partition('.')[2]}"

@@ -1,6 +1,6 @@
 """Wraps Azure's routes so that their requests are checked against the compatibility rules.
 
-If strict mode enforces a rule, a request that violates it is rejected before it changes anything. A violation
+If a rule is enforced, a request that violates it is rejected before it changes anything. A violation
 of any other rule is only recorded, and only if the request succeeds. The checks run inside the request
 pipeline, so rejections are audited.
 
@@ -75,7 +75,7 @@ class _Guard:
         self._kind = _KINDS.get(route.path.split("/")[1]) if is_object else None
 
     def _collect(self, request: RestCall, check: Iterator[Violation]) -> tuple[Violation, ...]:
-        """Return the violations that a check finds, or raise the error of one that strict mode enforces.
+        """Return the violations that a check finds, or raise the error of one that is enforced.
 
         A violation can reveal stored data, so the caller's permissions are checked before any is reported.
         """
@@ -123,15 +123,19 @@ class _ResourceGuard(_Guard):
 
 
 class _ManagementHostGuard(_Guard):
-    """Detects Resource Manager requests at a Managed HSM's Azure host. The pool's own ports serve both."""
+    """Checks the host and the token of a Resource Manager request. The pool's own ports serve both APIs."""
 
     def handle(self, request: RestCall) -> Response:
-        if azure_hosts.data_plane_domain(request.http.headers.get("host", "")) == azure_hosts.HSM_DOMAIN:
+        host = request.http.headers.get("host", "")
+        violations: list[Violation] = []
+        if azure_hosts.data_plane_domain(host) == azure_hosts.HSM_DOMAIN:
             message = "sent a Resource Manager path or scope to the Managed HSM's host"
-            violations = (Violation(compat_rules.MANAGEMENT_HOST, message),)
-            self._enforce(request, violations)
-            # Recorded even if the request then fails, because that error would not name this cause.
-            self._record(request, violations)
+            violations.append(Violation(compat_rules.MANAGEMENT_HOST, message))
+        elif azure_hosts.normalize(host) != azure_hosts.RESOURCE_MANAGER:  # the cloud process checks its own
+            violations += envelope.check_management(host, request.call.identity.audience)
+        self._enforce(request, violations)
+        # Recorded even if the request then fails, because that error would not name this cause.
+        self._record(request, violations)
         return self._handle(request)
 
 
@@ -258,7 +262,7 @@ class _VaultGuard(_DataPlaneGuard):
         return in_progress.poll(request, response)
 
     def _with_empty_page(self, request: RestCall, response: Response) -> Response:
-        """Insert an empty page before the first page of a list, if strict mode enables empty pages.
+        """Insert an empty page before the first page of a list, if that rule is enforced.
 
         Azure can return empty pages, so clients must handle them. The empty page's ``nextLink`` points to the
         real first page. A list without items is not changed.

@@ -4,7 +4,7 @@ Each of these operations starts a transition (:mod:`hsm_pool.partition.services.
 period in which Azure would still be working on the object. During that period most requests for the object
 violate a compatibility rule, but polling for completion does not.
 
-If strict mode enforces the rule, a poll during that period reports that the operation is still in progress.
+If the rule is enforced, a poll during that period reports that the operation is still in progress.
 Otherwise, the first poll reports the operation as complete and ends the period. A client that polls before it
 uses the object therefore causes no violation.
 """
@@ -135,7 +135,7 @@ class InProgress:
         return Response({**unissued, "attributes": {**document["attributes"], "enabled": False}})
 
     def _is_pending(self, request: RestCall, object_id: ObjectId, phase: Phase) -> bool:
-        """Return whether strict mode tells a poller that the operation is still running. If not, end it."""
+        """Return whether to tell a poller that the operation is still running. If not, end it."""
         if self._compatibility.enforces(_RULES[phase]):
             return True
         self._compatibility.set_phase(request.call, object_id, None)

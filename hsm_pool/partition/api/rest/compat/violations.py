@@ -1,4 +1,4 @@
-"""Violations of the Azure compatibility rules, and the error responses that they cause in strict mode."""
+"""Violations of the Azure compatibility rules, and the error responses of the enforced ones."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ class Violation:
     """The error that the audit log records, if not the usual one for ``status``."""
 
     def error(self) -> MHSMError:
-        """Return the error to raise if the violated rule is enforced (strict mode)."""
+        """Return the error to raise if the violated rule is enforced."""
         error_type = self.error_type or _ERRORS.get(self.status, InvalidField)
         return error_type(
             f"{self.azure_text} {self.rule.explanation(self.message)}".lstrip(),

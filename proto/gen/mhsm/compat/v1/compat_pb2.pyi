@@ -116,7 +116,7 @@ class ListFindingsResponse(_message.Message):
 
     @_builtins.property
     def strict_rules(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """The rules that the pool enforces; empty unless it runs in strict mode."""
+        """The rules that the pool enforces."""
 
     @_builtins.property
     def missing_partitions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:

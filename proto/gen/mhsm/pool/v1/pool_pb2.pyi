@@ -449,7 +449,7 @@ class GetPartitionStatusResponse(_message.Message):
     """Whether audit_failure is a failure to write the log, and not one to have it cosigned."""
     @_builtins.property
     def strict_rules(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """The compatibility rules that this partition enforces; empty unless the pool runs in strict mode."""
+        """The compatibility rules that this partition enforces."""
 
     @_builtins.property
     def hardening(self) -> _containers.RepeatedScalarFieldContainer[Global___HardeningMeasure.ValueType]:
