@@ -19,10 +19,10 @@ print(flush=True)
 while True:
     for listener in select.select(listeners, [], [])[0]:
         with listener.accept()[0] as client:
-            with open(sys.argv[1], "a") as log:
-                print("%s:%d" % client.getsockname(), file=log)
-            client.recv(65536)
-            client.sendall(b"HTTP/1.0 200 OK\\r\\n\\r\\nstand-in")
+            if client.recv(65536):
+                with open(sys.argv[1], "a") as log:
+                    print("%s:%d" % client.getsockname(), file=log)
+                client.sendall(b"HTTP/1.0 200 OK\\r\\n\\r\\nstand-in")
 """
 _SETUP = f"""
 cd {{directory}}
@@ -54,13 +54,13 @@ WITHOUT_NAMESPACES_TOO = (sys.executable, "-c", _DENY, "landlock_create_ruleset 
 
 
 def command(log: Path) -> list[str]:
-    """Return the stand-in's command. It logs each connection before it responds, so no request is missed."""
+    """Return the stand-in's command. It logs each request before it responds, so none is missed."""
     return [sys.executable, "-c", _SERVER, str(log)]
 
 
 class ConnectedMachine(Machine):
     def received(self) -> set[str]:
-        """Return the ADDRESS:PORT of each connection to the stand-in since the last call."""
+        """Return the ADDRESS:PORT of each request to the stand-in since the last call."""
         log = self.temporary.with_name("received")
         connections = set(log.read_text().split())
         log.write_text("")

@@ -7,9 +7,6 @@ and it does not affect a run that uses neither its options nor its fixtures.
 from __future__ import annotations
 
 import os
-import re
-import sys
-import warnings
 from argparse import Namespace
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
@@ -17,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from . import running
+from . import real_azure, running
 
 if TYPE_CHECKING:
     from hsm_pool.seed import Applied
@@ -34,9 +31,7 @@ _PROXY: pytest.StashKey[running.Proxy] = pytest.StashKey()
 _WORKER_FINDINGS = "mhsm_findings"
 _WORKER_NOTES = "mhsm_notes"
 _POLICY_PRESETS = ("landing-zone", "landing-zone-audit")
-_AZURE_HOST = re.compile(r"[^.]*\.(vault|managedhsm)\.azure\.net\.?", re.IGNORECASE)
-_WATCHED_EVENTS: pytest.StashKey[set[str]] = pytest.StashKey()
-_LOOKUP_EVENTS = frozenset({"socket.getaddrinfo", "socket.gethostbyname"})
+_GUARD: pytest.StashKey[real_azure.Guard] = pytest.StashKey()
 _INI_OPTIONS = (
     *("mhsm_strict", "mhsm_strict_except", "mhsm_seed_files", "mhsm_azure_policy"),
     *("mhsm_reuse", "mhsm_proxy", "mhsm_allow_hosts", "mhsm_client_id", "mhsm_client_secret"),
@@ -69,6 +64,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     hosts = "other hosts that tests may reach through the proxy, such as *.example.com"
     group.addoption("--mhsm-allow-host", action="append", default=[], metavar="PATTERN", help=hosts)
     parser.addini("mhsm_allow_hosts", hosts, type="args")
+    parser.addini(real_azure.OPTION, "do not fail a test that sends a request to the real Azure", type="bool")
     parser.addini("mhsm_client_id", "a GUID that the pool accepts as the development client's ID")
     parser.addini("mhsm_client_secret", "the development client's secret; by default, a random one")
     miss = "fail a test that misses a fault which it holds, instead of listing the miss after the run"
@@ -107,49 +103,28 @@ def _set_up(config: pytest.Config, flags: Namespace) -> None:
         from .access import AccessReporter
 
         config.pluginmanager.register(AccessReporter(run))
+    allowed_hosts = [*config.getini("mhsm_allow_hosts"), *flags.mhsm_allow_host]
+    config.stash[_GUARD] = real_azure.Guard(config, allowed_hosts, is_proxied=run.is_proxied)
     if run.is_proxied:
         config.stash[_PROXY] = running.Proxy(config, run)
         config.pluginmanager.register(config.stash[_PROXY])
     if _is_configured(config, flags):
-        _warn_about_azure_lookups(config)
+        config.stash[_GUARD].start()
 
 
 def _is_configured(config: pytest.Config, flags: Namespace) -> bool:
-    """Return whether the run sets an option of the plugin, filters its warning, or is under ``mhsm run``."""
+    """Return whether the run sets an option of the plugin, or is under ``mhsm run``."""
     has_flag = any(value for name, value in vars(flags).items() if name.startswith("mhsm_"))
     has_ini_option = any(config.getini(name) for name in _INI_OPTIONS)
-    filters = [*config.getini("filterwarnings"), *(flags.pythonwarnings or ())]
-    has_filter = any("mhsm" in entry for entry in filters)
     pool = os.environ.get("MHSM_DATA_DIR", "")
     trusts_pool = bool(pool) and os.environ.get("SSL_CERT_FILE", "").startswith(pool)
-    return has_flag or has_ini_option or has_filter or trusts_pool
+    return has_flag or has_ini_option or trusts_pool
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
-    """Also warn in the tests that run before the first one that uses the pool."""
-    if any("_mhsm_lookup_warnings" in getattr(item, "fixturenames", ()) for item in session.items):
-        _warn_about_azure_lookups(session.config)
-
-
-def _warn_about_azure_lookups(config: pytest.Config) -> None:
-    """Warn when this process resolves a vault or HSM host of Azure. A proxy's clients never do."""
-    if _WATCHED_EVENTS in config.stash:
-        return
-    events = set(_LOOKUP_EVENTS)
-    config.stash[_WATCHED_EVENTS] = events
-    advice = "To use the simulator, set the ini option mhsm_proxy = true or pass --mhsm-proxy"
-    if _PROXY in config.stash:
-        advice = "The client ignores HTTPS_PROXY, so mhsm_proxy cannot redirect it"
-
-    def audit(event: str, arguments: tuple[Any, ...]) -> None:
-        if event in events:
-            host = running.host_name(arguments[0])
-            if _AZURE_HOST.fullmatch(host):
-                message = f"Requests to {host} go to the real Azure. {advice} (mhsm help pytest)."
-                warnings.warn(message, stacklevel=2)
-
-    sys.addaudithook(audit)
-    config.add_cleanup(events.clear)  # an audit hook cannot be removed
+    """Also guard the tests that run before the first one that uses the pool."""
+    if any("_mhsm_guard" in getattr(item, "fixturenames", ()) for item in session.items):
+        session.config.stash[_GUARD].start()
 
 
 @pytest.hookimpl(optionalhook=True)
@@ -173,15 +148,15 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: p
 
 
 @pytest.fixture(scope="session")
-def _mhsm_lookup_warnings(pytestconfig: pytest.Config) -> None:
+def _mhsm_guard(pytestconfig: pytest.Config) -> None:
     """Identifies the tests that use the pool. A suite may have a ``managed_hsm`` fixture of its own."""
-    _warn_about_azure_lookups(pytestconfig)
+    pytestconfig.stash[_GUARD].start()
 
 
 # The function has another name because importing the module managed_hsm sets that attribute of its package.
 @pytest.fixture(scope="session", name="managed_hsm")
 def _managed_hsm(
-    tmp_path_factory: pytest.TempPathFactory, pytestconfig: pytest.Config, _mhsm_lookup_warnings: None
+    tmp_path_factory: pytest.TempPathFactory, pytestconfig: pytest.Config, _mhsm_guard: None
 ) -> Iterator[ManagedHSM]:
     """An activated three-partition pool, shared by the session (one per pytest-xdist worker).
 

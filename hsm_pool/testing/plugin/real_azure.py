@@ -80,9 +80,10 @@ class Guard:
     def _tunneled_host(self, connection: Any, data: object) -> str:
         """Return the host that a client requests from the user's own proxy, which then resolves the name."""
         tunnel = _TUNNEL.match(data) if isinstance(data, bytes) else None
-        if tunnel and f"{connection.host}:{connection.port}".lower() in self._outside_proxies:
-            return tunnel[1].decode()
-        return ""
+        if not tunnel:
+            return ""
+        proxy = connection.host.lower()
+        return tunnel[1].decode() if self._outside_proxies & {proxy, f"{proxy}:{connection.port}"} else ""
 
     def _is_blocked(self, host: str) -> bool:
         is_allowed = any(fnmatchcase(host, pattern) for pattern in self._allowed)
@@ -101,9 +102,8 @@ class Guard:
 
 
 def _authority(proxy_url: str) -> str:
-    """Return a proxy's HOST:PORT."""
-    address = proxy_url.strip().rpartition("://")[2].rpartition("@")[2].rstrip("/").lower()
-    return address if ":" in address else f"{address}:80"
+    """Return a proxy's HOST or HOST:PORT."""
+    return proxy_url.strip().rpartition("://")[2].rpartition("@")[2].rstrip("/").lower()
 
 
 def _is_isolated() -> bool:

@@ -24,34 +24,6 @@ import os, pathlib, settings
 
 pathlib.Path(f"pool-{os.getpid()}").write_text(os.environ["MHSM_DATA_DIR"])
 """
-LOOKUPS = """
-import contextlib, socket
-
-def look_up(host):
-    with contextlib.suppress(OSError):
-        socket.getaddrinfo(host, 443, flags=socket.AI_NUMERICHOST)  # sends no query
-
-look_up("kv1.vault.azure.net")
-
-def test():
-    for host in (b"Contoso.ManagedHSM.azure.net.", "kv1.vault.azure.net.example.test", "localhost", None):
-        look_up(host)
-"""
-OWN_FIXTURE = """
-import pytest
-
-@pytest.fixture
-def managed_hsm(): ...
-
-def test_azure(managed_hsm):
-    look_up("kv1.vault.azure.net")
-"""
-LATER_POOL_TEST = """
-import pytest
-
-@pytest.mark.skip
-def test_simulator(key_vault): ...
-"""
 ENDLESS_TEST = """
 import os, signal
 
@@ -131,27 +103,6 @@ def test_nothing_is_imported_if_the_pool_does_not_start(machine, project, option
     errors = machine.run(*PYTEST, "--mhsm-proxy", option, code=pytest.ExitCode.USAGE_ERROR).stderr
     assert re.match(f"(?s)ERROR: mhsm_proxy: the pool did not start: .*{cause}", errors)
     assert pool_directories(machine) == []
-
-
-def test_without_the_option_a_lookup_gives_a_warning(machine, project):
-    (project / "test_app.py").write_text(LOOKUPS)
-    hosts = re.findall(r"Requests to (\S+) go to the real Azure.* mhsm_proxy", machine.run(*PYTEST).stdout)
-    assert hosts == ["kv1.vault.azure.net", "Contoso.ManagedHSM.azure.net."]
-
-
-@pytest.mark.parametrize(
-    ("option", "addition", "code"),
-    [
-        pytest.param("-Werror", OWN_FIXTURE, 0, id="unused"),
-        pytest.param("-Werror", LATER_POOL_TEST, 1, id="fixture"),
-        pytest.param("-ofilterwarnings=error:.*mhsm_proxy", "", 2, id="filter", marks=pytest.mark.full),
-    ],
-)
-def test_only_a_suite_that_uses_the_simulator_gets_the_warning(machine, project, option, addition, code):
-    (project / "pytest.ini").write_text("[pytest]")
-    (project / "test_app.py").write_text(LOOKUPS + addition)
-    output = machine.run(*PYTEST, option, code=code).stdout
-    assert ("go to the real Azure" in output) is bool(code)
 
 
 @pytest.mark.pool
