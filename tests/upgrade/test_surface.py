@@ -17,12 +17,18 @@ pytestmark = pytest.mark.slow
 
 SURFACE = str(Path(__file__).with_name("surface.py"))
 REMOVED = {
+    "--isolate of mhsm chaos is None if it is not given, and was Sentinel.UNSET",
+    "--isolate of mhsm run is None if it is not given, and was Sentinel.UNSET",
+    "--strict-except of mhsm machines create rejects backup-outside-store",
+    "--strict-except of mhsm run rejects backup-outside-store",
+    "--strict-except of mhsm up rejects backup-outside-store",
     "hsm_pool.client.aio.AsyncPool.import_key has no octets any more",
     "hsm_pool.client.pool.Pool.import_key has no octets any more",
     "hsm_pool.client.connection.Connection has no can_await_requests any more",
     "hsm_pool.client.connection.Connection has no can_hold_faults any more",
     "hsm_pool.testing.managed_hsm.Chaos has no test_began any more",
     "hsm_pool.testing.managed_hsm.Chaos.strikes is gone",
+    "isolate of hsm_pool.tools.chaos.Plan is None if it is not given, and was False",
     "mhsm machines create has no --rest-formats any more",
     "mhsm officers make is gone",
     "mhsm up has no --rest-formats any more",
@@ -61,8 +67,10 @@ def narrower(old: dict[str, Any], new: dict[str, Any]) -> Iterator[str]:
     for name in ("multiple", "nargs", "flag"):
         if old.get(name) != new.get(name):
             yield f"has another {name}"
-    if new.get("choices") and not set(old["choices"] or ["anything"]) <= set(new["choices"]):
-        yield f"takes {new['choices']} only"
+    if new.get("choices"):
+        yield from (
+            f"rejects {lost}" for lost in set(old["choices"] or ["other values"]) - set(new["choices"])
+        )
     for name, sign in (("min", 1), ("max", -1)):
         bound = new.get(name)
         if bound is not None and (old[name] is None or sign * bound > sign * old[name]):

@@ -360,15 +360,6 @@ ONE_BACKUP_JOB: Final = CompatRule(
     "Managed HSM documentation on scaling; pull request 33783 of azure-cli.",
     service="Managed HSM",
 )
-BACKUP_OUTSIDE_STORE: Final = CompatRule(
-    "backup-outside-store",
-    "A backup or restore job sends its credential, and any backup, to the host in its URL, even if the "
-    "storage account's name is mistyped.",
-    "Check the host name. To block such jobs, use mhsm run --isolate.",
-    "Managed HSM documentation on backup and restore.",
-    service="Managed HSM",
-    notice=True,
-)
 RESTORE_EXCEPTION: Final = CompatRule(
     "restore-exception",
     "A full restore changes no setting and no officer, so the Managed HSM can lack protections of the one "

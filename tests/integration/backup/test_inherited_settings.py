@@ -179,9 +179,7 @@ def test_the_gateway_and_the_payment_hsm_follow_their_rules(lose, recover, tmp_p
         assert (getattr(inherited, name) == getattr(gateway, name)) == (SETTINGS[name] is Rule.INHERITED), (
             name
         )
-    assert {"name", "allowed hosts"} <= names_in(
-        recover(lost, cloud={"name": "other", "listen": ALL_ADDRESSES})[1]
-    )
+    assert "name" in names_in(recover(lost, cloud={"name": "other", "listen": ALL_ADDRESSES})[1])
 
     chosen = recover_from.choose(recover_from.Source((lost,)), tmp_path / "other")
     for given, expected in (

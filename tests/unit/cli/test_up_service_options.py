@@ -29,13 +29,11 @@ def up(directory: Path, *options: str, **variables: str) -> Result:
     return CliRunner().invoke(up_command.up, ["--data-dir", str(directory), *options], env=variables)
 
 
-def test_an_exposed_gateway_cannot_allow_hosts(directory: Path) -> None:
+def test_an_exposed_pool_stores_allowed_hosts_for_its_backup_jobs(directory: Path) -> None:
     assert not cloud_settings.load(directory).is_exposed
-    assert up(directory, "--allow-host", "a.test").exit_code == 0
-    assert "cannot forward" in up(directory, MHSM_LISTEN="127.0.0.2").stderr
-    assert up(directory, "--allow-host", "none", MHSM_LISTEN="127.0.0.2").exit_code == 0
-    assert "cannot forward" in up(directory, "--allow-host", "a.test").stderr
-    assert up(directory, "--allow-host", "a.test", "--listen", "localhost").exit_code == 0
+    assert up(directory, MHSM_ALLOW_HOST="a.test", MHSM_LISTEN="127.0.0.2").exit_code == 0
+    stored = cloud_settings.load(directory)
+    assert (stored.is_exposed, stored.allowed_hosts) == (True, ("a.test",))
 
 
 def test_invalid_options_change_nothing(directory: Path) -> None:

@@ -52,7 +52,7 @@ def new_pool(
     policy = inherited_admission.read(lost.directory) if lost and lost.directory else LostPolicy(None)
     if lost:
         if has_gateway:
-            gateway, cloud = _cloud(lost, new, cloud_options or {})
+            gateway, cloud = _cloud(lost, new)
         new = replace(new, admission_policy=_admission_policy(policy, new), cloud_files=cloud.files)
         warnings += [*_omissions(lost, new, policy), *cloud.warnings, *_disagreements(lost)]
     copies = inherited_files.find(new, findings.sources, is_on_one_machine=cloud_options is not None)
@@ -100,10 +100,8 @@ def _nested_pools(findings: Findings) -> Iterator[str]:
         )
 
 
-def _cloud(lost: LostPool, new: NewPool, options: Mapping[str, Any]) -> tuple[CloudSettings, InheritedCloud]:
+def _cloud(lost: LostPool, new: NewPool) -> tuple[CloudSettings, InheritedCloud]:
     gateway = inheritance.cloud_settings_of(lost)
-    if options.get("listen", cloud_settings.LOOPBACK) != cloud_settings.LOOPBACK:
-        gateway = replace(gateway, allowed_hosts=())  # such a gateway forwards nothing
     cloud = InheritedCloud()
     if lost.directory:
         cloud = inherited_cloud.read(lost.directory, keeps_tenant=new.pool_id == lost.tenant)
