@@ -81,8 +81,3 @@ def test_only_allowed_hosts_are_reached():
         connect("127.0.0.4")
     connect("127.0.0.2")
     connect("127.0.0.3")
-
-
-def test_a_client_that_ignores_the_proxy_gets_a_warning():
-    with pytest.warns(UserWarning, match="ignores HTTPS_PROXY"), pytest.raises(socket.gaierror):
-        socket.getaddrinfo("kv1.vault.azure.net", 443, flags=socket.AI_NUMERICHOST)

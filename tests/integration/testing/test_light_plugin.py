@@ -13,7 +13,7 @@ import pytest
 from hsm_pool.common.azure import azure_hosts
 from hsm_pool.node.process_control.process_facts import process_files
 from hsm_pool.seed.model import POLICY_PRESETS
-from hsm_pool.testing.plugin import hooks
+from hsm_pool.testing.plugin import hooks, real_azure
 from hsm_pool.tools.reuse import reaper
 from hsm_pool.tools.reuse.slots import Slot
 from tests.support.light_plugin import build_wheel
@@ -199,4 +199,4 @@ def kill_pytest(machine, directory, sign, *options):
 
 def test_the_plugins_copies_of_the_simulators_constants_are_current():
     assert set(hooks._POLICY_PRESETS) == set(POLICY_PRESETS)
-    assert all(hooks._AZURE_HOST.fullmatch(f"name.{domain}") for domain in azure_hosts.DATA_PLANE_DOMAINS)
+    assert all(real_azure._SIMULATED.fullmatch(domain) for domain in azure_hosts.DOMAINS)
