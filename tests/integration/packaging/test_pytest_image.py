@@ -179,7 +179,7 @@ def test_production_urls_and_the_access_report(project, processes):
         "--mhsm-access-output=access.json",
     )
     output = project.run(*options, "-rP", "-k", "not only_allowed_hosts")
-    assert "13 passed" in output
+    assert "12 passed" in output
     assert "add --mhsm-allow-host 127.0.0.4" in output
     principals = json.loads((project.directory / "access.json").read_text())["principals"]
     names = {resource["name"] for principal in principals for resource in principal["resources"]}

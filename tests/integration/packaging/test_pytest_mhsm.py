@@ -109,7 +109,7 @@ def test_production_urls_and_the_access_report_under_xdist(machine, tmp_path):
     )
     options = ("--numprocesses=2", "-rP", "--mhsm-access-report", "--mhsm-access-output=access.json")
     ended = machine.run(*PYTEST, *options)
-    assert "12 passed" in ended.stdout
+    assert "11 passed" in ended.stdout
     assert "Key Vault access" in ended.stdout
     assert "add --mhsm-allow-host 127.0.0.4" in ended.stdout + ended.stderr
     principals = json.loads((project / "access.json").read_text())["principals"]

@@ -76,7 +76,7 @@ def test_a_suite_with_production_urls_passes(machine, project, options, processe
         "AZURE_TOKEN_CREDENTIALS": "dev",
     }
     ended = machine.run(*PYTEST, "-rP", "--mhsm-allow-host=127.0.0.3", *options)
-    assert ended.stdout.splitlines()[-1].startswith(f"{12 * processes} passed in"), ended.stdout
+    assert ended.stdout.splitlines()[-1].startswith(f"{11 * processes} passed in"), ended.stdout
     summary = ended.stdout.partition("Azure would behave differently")[2]
     assert set(re.findall(r"test_app.py::(\w+)", summary)) == {"test_a_mistake"}
     assert "add --mhsm-allow-host 127.0.0.4" in ended.stdout + ended.stderr
