@@ -119,6 +119,7 @@ class Principals:
         if principal.client_id in microsoft_applications.BY_ID:
             subject = principal.client_id  # its name may have spaces and periods
         claims = {"iss": _FEDERATION_ISSUER, "aud": _FEDERATION_AUDIENCE, "sub": subject}
+        claims |= self._binding(subject)
         return {
             "client_id": principal.client_id,
             "client_secret": self._secret(subject),
@@ -196,9 +197,10 @@ class Principals:
     def by_federated_token(self, token: str, *, selecting: bool = False) -> Principal | None:
         """Return the principal to which :meth:`credentials` gave this token, if it still exists."""
         claims = self._claims(token, _FEDERATION_ISSUER)
-        if selecting and "selecting" not in claims:
+        if not claims or (selecting and "selecting" not in claims):
             return None
-        return self._by_subject(claims["sub"]) if claims else None
+        is_current = self._binding(claims["sub"]).items() <= claims.items()
+        return self._by_subject(claims["sub"]) if is_current else None
 
     def caller(self, token: str) -> Caller | None:
         """Return the principal that an access token identifies, or None if the token is invalid.
@@ -229,6 +231,13 @@ class Principals:
         if subject == development_client.NAME:
             return self._development_secret
         return subject + _SEPARATOR + hmac.digest(self._secret_key, subject.encode(), "sha256").hex()
+
+    def _binding(self, subject: str) -> dict[str, str]:
+        """Return the claims that make a workload identity token invalid once its subject has a new secret."""
+        if subject != development_client.NAME:  # no other secret can be replaced
+            return {}
+        message = b"\0" + self._development_secret.encode()  # no subject begins with this byte
+        return {"secret_id": hmac.digest(self._secret_key, message, "sha256").hex()}
 
     def _sign(self, claims: dict[str, Any], seconds: int) -> AccessToken:
         now = int(self.now())

@@ -129,6 +129,18 @@ def test_tokens_expire_and_are_not_interchangeable():
     assert later.caller(access) is None
 
 
+@pytest.mark.parametrize("kind", ["federated_token", "selecting_token"])
+def test_a_new_client_secret_revokes_the_development_clients_token_file(kind):
+    token = PRINCIPALS.credentials(PRINCIPALS.named("development"))[kind]
+    restarted, replaced = (
+        Principals(POOL_ID, KEY, b"k" * 32, secret, directory=EMPTY)
+        for secret in ("development-secret", "another-secret")
+    )
+    assert restarted.by_federated_token(token).display_name == "development"
+    assert replaced.by_federated_token(token) is None
+    assert replaced.by_federated_token(ALICE[kind]) == NAMED
+
+
 def test_a_partition_accepts_its_tenants_access_tokens_only(tmp_path):
     file = tmp_path / "cloud.json"
     file.write_text(json.dumps(PRINCIPALS.key_set()))
