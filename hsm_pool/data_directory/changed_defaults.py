@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
-from hsm_pool.data_directory import auto_heal, pool_files
+from hsm_pool.common.azure.strictness import Strictness
+from hsm_pool.data_directory import auto_heal, node_settings, pool_files
 
 
 def notice(directory: Path) -> list[str]:
@@ -20,7 +22,11 @@ def notice(directory: Path) -> list[str]:
 
 
 def _changes(directory: Path) -> Iterator[str]:
+    with suppress(OSError, ValueError):  # the supervisor reports a damaged file
+        if Strictness.of(node_settings.partitions(directory)[0]) == Strictness():
+            yield "requests that Azure rejects now fail, unless you pass --no-strict"
     earlier_choice = directory / auto_heal.EARLIER_FILE
     if earlier_choice.parent.is_dir() and not earlier_choice.exists() and auto_heal.is_enabled(directory):
         yield "the controller replaces a node that has lost its data or hangs, unless you pass --no-auto-heal"
-    yield "a restore is rejected if the pool is weaker than the backup's source"
+    yield "programs of mhsm run and backup jobs reach only the hosts that you allow with --allow-host"
+    yield "a restore is rejected if this pool lacks a protection of the backup's pool"
