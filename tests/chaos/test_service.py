@@ -54,11 +54,11 @@ def outcomes(result):
 
 
 def test_a_failure_is_reported_and_the_restarted_service_passes_the_next_event(machine, tmp_path):
-    options = ("--faults=rotate-keys,disable-old-versions,kill-partition-1,expire-tokens", "--timeout=3")
+    options = ("--faults=rotate-keys,disable-old-versions,kill-partition,expire-tokens", "--timeout=3")
     result = chaos(machine, python(PLANTED, "stale-public-key"), *options, "--accept=rotate-keys", code=1)
     assert outcomes(result) == {
         "expire-tokens": "skipped",
-        "kill-partition-1": "coped",
+        "kill-partition": "coped",
         "rotate-keys": "accepted",
         "disable-old-versions": "failed",
     }
@@ -74,7 +74,8 @@ def test_a_failure_is_reported_and_the_restarted_service_passes_the_next_event(m
 @pytest.mark.parametrize(
     ("bug", "event", "outcome"),
     [
-        ("pinned-address", "kill-partition-1", "failed"),
+        ("no-retries", "kill-partition", "failed"),
+        ("pinned-address", "kill-partition", "failed"),
         ("dead-stream", "kill-partition", "failed"),
         ("no-deadline", "stall", "hung"),
         ("cached-error", "stall", "failed"),
@@ -84,11 +85,12 @@ def test_a_failure_is_reported_and_the_restarted_service_passes_the_next_event(m
 )
 def test_a_bug_fails_at_its_event_and_not_before(machine, bug, event, outcome):
     events = ["kill-partition", "stall", "outage", "restart", "rotate-keys"]
-    events = events[: events.index(event.removesuffix("-1")) + 1]
+    events = events[: events.index(event) + 1]
     result = chaos(machine, python(PLANTED, bug), f"--faults={','.join(events)}", "--timeout=5", code=1)
     failure = next(case for case in result["cases"] if case["outcome"] != "coped")
-    assert failure["event"].startswith(event)
-    assert failure["outcome"] == outcome
+    assert (failure["event"], failure["outcome"]) == (event, outcome)
+    if outcome == "failed":
+        assert "probe: curl: (22)" in failure["output"]
     if bug == "no-deadline":  # it prints nothing while it hangs, so the report shows its earlier lines
         assert EVENT_START in failure["output"]
 

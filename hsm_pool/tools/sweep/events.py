@@ -15,12 +15,12 @@ from hsm_pool.client import tokens
 from hsm_pool.client.builders.testing_calls import FaultFields
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import AccessError, MHSMError, RotationPolicyMissing
+from hsm_pool.tools.chaos import next_request
 from hsm_pool.tools.chaos.faults import FAULTS, holds
 from hsm_pool.tools.chaos.faults.fault import ActiveFault, not_injected
 from hsm_pool.tools.chaos.plan import ALL, PlanRefused
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
 from hsm_pool.tools.chaos.workloads.workload import is_rejection
-from hsm_pool.tools.harness.local_pool import PARTITIONS
 from mhsm.keys.v1 import keys_pb2
 
 EXPIRE_TOKENS: Final = "expire-tokens"
@@ -36,7 +36,7 @@ _STALL_MARGIN_SECONDS: Final = 5
 class Requirement(Enum):
     """What the probe must do."""
 
-    FAIL_OVER = "pass again while the event lasts"
+    FAIL_OVER = "never fail"
     RETURN = "return within `--timeout`, and pass afterwards"
     RECOVER = "pass afterwards"
 
@@ -72,8 +72,15 @@ def _expire_tokens(subject: Subject) -> ActiveFault:
     return ActiveFault("the service's tokens", restore, was_observed=lambda: True)
 
 
-def _hold(name: str, index: int, subject: Subject) -> ActiveFault:
-    return holds.inject(subject.pool, FAULTS[name], index)
+def _hold_at_next_request(name: str, subject: Subject) -> ActiveFault:
+    pool = subject.pool
+    hold = holds.prepare(pool, FAULTS[name], [holds.NEXT_REQUEST])
+    next_request.arm(pool, hold, {})
+    return ActiveFault(
+        "the partition of the next request",
+        lambda: holds.end(pool, lambda each: each.id == hold.id),
+        was_observed=lambda: bool(holds.settled(pool, hold).parts),
+    )
 
 
 def _patch(subject: Subject) -> ActiveFault:
@@ -102,11 +109,11 @@ def _fail_requests(fields: FaultFields, subject: Subject) -> ActiveFault:
             client.clear_faults()
 
     with subject.pool.client("administrator") as client:
-        client.add_fault(**fields)
+        added = client.add_fault(**fields)
 
     def was_injected() -> bool:
         with subject.pool.client("administrator") as client:
-            return any(fault.injected for fault in client.list_faults())
+            return any(fault.injected for fault in client.list_faults() if fault.id == added.id)
 
     return ActiveFault("all requests", clear, was_observed=was_injected)
 
@@ -165,14 +172,13 @@ _EVENTS: Final = (
     ),
     *(
         Event(
-            f"{verb}-partition-{index}",
-            f"partition {index} is {participle}, and stays out",
+            f"{verb}-partition",
+            f"a partition is {participle} while it has a request of the service, and stays out",
             Requirement.FAIL_OVER,
-            partial(_hold, f"{verb}-partition", index),
+            partial(_hold_at_next_request, f"{verb}-partition"),
             _OUT_SECONDS,
         )
         for verb, participle in (("kill", "killed"), ("pause", "paused"))
-        for index in PARTITIONS
     ),
     Event("patch", "new firmware is installed on each partition in turn", Requirement.FAIL_OVER, _patch),
     Event("stall", "all requests stall", Requirement.RETURN, _stall, _OUT_SECONDS),
@@ -199,21 +205,11 @@ EVENTS: Final = {event.name: event for event in _EVENTS}
 DEFAULT_EVENTS: Final = tuple(event.name for event in _EVENTS if event.is_default)
 
 
-def at_every_partition(name: str) -> str:
-    """Return the name that selects an event together with its equivalents at the other partitions."""
-    for index in PARTITIONS:
-        name = name.removesuffix(f"-{index}")
-    return name
-
-
 def event_names(given: tuple[str, ...]) -> tuple[str, ...]:
-    """Expand the value of ``--faults``, or raise PlanRefused. kill-partition stands for three events."""
+    """Return the events that ``--faults`` selects, in their fixed order, or raise PlanRefused."""
     if given == (ALL,):
         return tuple(EVENTS)
-    chosen = set()
     for name in given:
-        matching = EVENTS.keys() & {name, *(f"{name}-{index}" for index in PARTITIONS)}
-        if not matching:
+        if name not in EVENTS:
             raise PlanRefused(f"a service has no event {name!r}; must be one of {', '.join(EVENTS)}")
-        chosen |= matching
-    return tuple(name for name in EVENTS if name in chosen) or DEFAULT_EVENTS
+    return tuple(name for name in EVENTS if name in given) or DEFAULT_EVENTS

@@ -42,7 +42,7 @@ _START_TIMEOUTS: Final = 4
 """The time limits of a recovery and of a start, as multiples of the probe's."""
 _PAUSE_SECONDS: Final = 0.25
 _PROGRESS_SECONDS: Final = 10.0
-_PROBE_LINES: Final = 2
+_PROBE_LINES: Final = 5
 
 
 class _Failed(Exception):
@@ -80,8 +80,6 @@ class _ServiceTest:
         self._subject = Subject(pool, self._timeout_seconds)
         self._result = ServiceResult(plan)
         self._last_probe = Run(())
-        self._failed_probe = Run(())
-        """The latest probe that failed."""
         self._read_until: list[int] = []
         """The position in each partition's audit log up to which the requests have been counted."""
 
@@ -155,7 +153,7 @@ class _ServiceTest:
         after = Phase(time.monotonic())
         if not failure:
             try:
-                self._probe_until_steady(after, "after the event", _RECOVERY_TIMEOUTS)
+                self._probe_after(event, after)
             except _Failed as error:
                 failure = error.judgment
                 output = self._output()
@@ -173,10 +171,6 @@ class _ServiceTest:
         if not (was_observed and requests):
             reason = "the probe passed, but the service sent no request that the event affected"
             judgment = Judgment(Outcome.NOT_REACHED, reason)
-        elif failed and event.requirement is Requirement.FAIL_OVER:
-            warning = f"{failed} of {probes} probes failed, although two partitions served; "
-            warning += describe_exit(self._failed_probe, "the last of them")
-            judgment = Judgment(Outcome.COPED, warning=warning)
         return EventCase(event.name, judgment, probes, failed, round(recovery_seconds, 2))
 
     def _probe_during(self, event: Event, active: ActiveFault, phase: Phase) -> None:
@@ -185,23 +179,29 @@ class _ServiceTest:
                 return not active.is_running()
             return time.monotonic() - phase.began >= event.seconds
 
-        if event.requirement is Requirement.FAIL_OVER and not active.is_running:
-            self._probe_until_steady(phase, "while the event lasted", _RECOVERY_TIMEOUTS, is_over)
-            return
+        if event.requirement is Requirement.FAIL_OVER:
+            self._probe_without_failure(phase, is_over)
         while not is_over():
             self._record_probe(phase)
             if event.requirement is Requirement.RETURN and self._last_probe.exit_code is None:
                 raise _Failed(Outcome.HUNG, describe_exit(self._last_probe, "during the event, the probe"))
-        # A patch cannot wait for the service. One partition is out for at most a third of it.
-        now = time.monotonic()
-        if active.is_running and phase.failing_seconds(now) > (now - phase.began) / 2:
-            raise _Failed(Outcome.FAILED, "the probe did not pass again while the event lasted")
 
-    def _probe_until_steady(
-        self, phase: Phase, when: str, timeouts: int, is_over: Callable[[], bool] = lambda: True
-    ) -> None:
-        seconds_max = timeouts * self._timeout_seconds
+    def _probe_after(self, event: Event, phase: Phase) -> None:
+        if event.requirement is Requirement.FAIL_OVER:
+            self._probe_without_failure(phase)
+        else:
+            self._probe_until_steady(phase, "after the event", _RECOVERY_TIMEOUTS)
+
+    def _probe_without_failure(self, phase: Phase, is_over: Callable[[], bool] = lambda: True) -> None:
         while not (phase.is_steady and is_over()):
+            self._record_probe(phase)
+            if phase.failures:
+                subject = "although at least two partitions served, the probe"
+                raise _Failed(Outcome.FAILED, describe_exit(self._last_probe, subject))
+
+    def _probe_until_steady(self, phase: Phase, when: str, timeouts: int) -> None:
+        seconds_max = timeouts * self._timeout_seconds
+        while not phase.is_steady:
             self._record_probe(phase)
             if phase.failing_seconds(time.monotonic()) > seconds_max:
                 raise _Failed(
@@ -231,8 +231,6 @@ class _ServiceTest:
         seconds = self._timeout_seconds
         exit_code, output = self._process.run(self._plan.chaos.program, seconds, kill_leftovers=True)
         self._last_probe = Run((), exit_code, output, seconds)
-        if exit_code != 0:
-            self._failed_probe = self._last_probe
         return self._last_probe
 
     def _output(self) -> str:

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
-from hsm_pool.tools.sweep.events import EVENTS, at_every_partition
+from hsm_pool.tools.sweep.events import EVENTS
 from hsm_pool.tools.sweep.outcomes import Judgment, Outcome
 from hsm_pool.tools.sweep.table import Table, cell_of, count_of
 
@@ -59,8 +59,7 @@ class ServiceResult(Table[EventCase]):
         return [f"{case}: {case.judgment.reason}" for case in self.with_outcome(Outcome.SKIPPED)]
 
     def replay(self, case: EventCase) -> str:
-        # After its next start, the service may be connected to another partition.
-        return replace(self.plan, faults=(at_every_partition(case.event),), accepted=()).command()
+        return replace(self.plan, faults=(case.event,), accepted=()).command()
 
     def case_document(self, case: EventCase) -> dict[str, Any]:
         return {

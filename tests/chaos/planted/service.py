@@ -18,7 +18,7 @@ from mhsm.keys.v1 import keys_pb2, keys_pb2_grpc
 BUG = sys.argv[1]
 DIGEST = bytes(32)
 SIGN = crypto_pb2.SignRequest(name="keys/signer", algorithm="ES256", digests=[DIGEST])
-TIMEOUT = None if BUG == "no-deadline" else 2
+TIMEOUT = {"no-deadline": None, "none": 10}.get(BUG, 2)  # the channel needs 5 s to notice a paused partition
 
 data = Path(os.environ["MHSM_DATA_DIR"])
 connection = json.loads((data / "connection.json").read_text())
@@ -26,6 +26,7 @@ settings = connection["grpc"]
 files = ("pki/client-ca.crt", "clients/application.key", "clients/application.crt")
 credentials = grpc.ssl_channel_credentials(*((data / name).read_bytes() for name in files))
 options = {**settings["channel_options"], "grpc.service_config": json.dumps(settings["service_config"])}
+options["grpc.enable_retries"] = int(BUG != "no-retries")
 target = connection["partitions"][1]["endpoint"] if BUG == "pinned-address" else settings["target"]
 channel = grpc.secure_channel(target, credentials, list(options.items()))
 crypto = crypto_pb2_grpc.CryptoServiceStub(channel)

@@ -42,15 +42,12 @@ def test_a_valid_verdict_needs_events_that_reached_the_service(requests, outcome
 
 
 @pytest.mark.parametrize("event", DEFAULT_EVENTS)
-def test_the_replay_of_a_failover_covers_all_partitions(event):
+def test_the_replay_selects_only_its_event(event):
     plan = SweepPlan(Plan(("program",), (), program="true"), DEFAULT_EVENTS, service="true")
     replay = ServiceResult(plan).replay(EventCase(event, Judgment(Outcome.FAILED)))
-    replayed = event_names((replay.partition("--faults ")[2],))
-    assert event in replayed
-    assert len(replayed) == (3 if "partition" in event else 1)
+    assert event_names((replay.partition("--faults ")[2],)) == (event,)
 
 
 def test_selected_events_run_in_their_fixed_order():
-    pauses = tuple(f"pause-partition-{index}" for index in range(3))
-    assert event_names(("stall", "pause-partition", "expire-tokens")) == ("expire-tokens", *pauses, "stall")
+    assert event_names(("stall", "patch", "expire-tokens")) == ("expire-tokens", "patch", "stall")
     assert event_names(("all",)) == (*event_names(()), "disable-old-versions")
