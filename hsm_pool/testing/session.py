@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import shutil
+import tempfile
 import warnings
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack, closing, suppress
@@ -17,9 +19,11 @@ from hsm_pool.client.azure.proxy_settings import ProxySettings, no_proxy_with_lo
 from hsm_pool.cloud.programs import network_variables
 from hsm_pool.cloud.programs.environment import OTHER_SIGN_IN
 from hsm_pool.cloud.routing.rejections import report_rejections
+from hsm_pool.common.files.regular_files import open_own_file
 from hsm_pool.common.guids import GUID
 from hsm_pool.data_directory import development_client
 from hsm_pool.errors import MHSMError
+from hsm_pool.node.process_control.log_follower import log_files
 from hsm_pool.seed.policies import follow_reset
 from hsm_pool.testing import access, findings
 from hsm_pool.testing.calls import Calls
@@ -33,7 +37,7 @@ from hsm_pool.testing.managed_hsm import (
     azure_credential,
 )
 from hsm_pool.testing.regions import FixtureRegions
-from hsm_pool.tools.harness.temporary_data import cleanup_process, temporary_data_directory
+from hsm_pool.tools.harness.temporary_data import temporary_data_directory
 
 _DEVELOPER_SETTINGS: Final = ("AZURE_TOKEN_CREDENTIALS", "MHSM_VAULT")
 """Inherited variables that would select the developer's own sign-in or vault."""
@@ -53,8 +57,6 @@ class Settings:
     access_report: bool = False
     client_id: str = ""
     client_secret: str = field(default="", repr=False)
-    directory: Path | None = None
-    """Where a new pool keeps its data after the run. By default the data is temporary."""
     shared: Path | None = None
     """The data directory of a seeded pool that another process owns."""
 
@@ -100,7 +102,8 @@ class Session:
             self._began_ms = int(real_clock.time() * 1000)
             if settings.proxy and self._connection.gateway:
                 stack.enter_context(report_rejections(self._connection.gateway.proxy_url, _print_rejection))
-            self._reports_access = settings.access_report and not settings.shared
+            self._owns_pool = not settings.shared
+            self._reports_access = settings.access_report and self._owns_pool
             self._stack = stack.pop_all()
         return self._pool
 
@@ -139,17 +142,20 @@ class Session:
             self.notes.append(lease.message)
             self.findings += ({**finding, "test": "setup"} for finding in lease.seed_findings)
             return stack.enter_context(closing(create(lease.directory, start=False)))
-        if settings.directory:
-            directory = settings.directory / "data"
-            stack.enter_context(cleanup_process(settings.directory, directory))
-        else:
-            directory = stack.enter_context(temporary_data_directory("mhsm-pytest-"))
-        start(directory)
+        directory = stack.enter_context(temporary_data_directory("mhsm-pytest-"))
+        try:
+            start(directory)
+        except PoolNotStarted as error:
+            if note := _keep_logs(directory):
+                error.add_note(note)
+            raise
         return stack.enter_context(closing(create(directory, start=False)))
 
-    def stop(self, test: str) -> None:
+    def stop(self, test: str, *, keep_logs: bool = False) -> None:
         """Collect the access report and the remaining findings, and then stop or release the pool."""
         with self._stack:
+            if keep_logs and self._owns_pool and (note := _keep_logs(self._pool.directory)):
+                self.notes.append(note)
             if self._reports_access:
                 self.access_reports.append(access.create(self._connection, self._began_ms))
             self.collect(test)
@@ -203,7 +209,7 @@ class Session:
     def regions(self, test: str) -> FixtureRegions:
         return FixtureRegions(self._pool.directory, partial(self.collect, test))
 
-    def chaos(self, test: str, *, fail_on_miss: bool = False) -> Chaos:
+    def chaos(self, test: str, *, fail_on_miss: bool | None = None) -> Chaos:
         # The notes go to the summary, because pytest hides the output of a test that passes.
         return Chaos(self._pool, lambda line: self.notes.append(f"{test}: {line}"), fail_on_miss=fail_on_miss)
 
@@ -212,6 +218,21 @@ class Session:
     findings_gaps = staticmethod(findings.gaps)
     validate_access_report = staticmethod(access.validate)
     summarize_access = staticmethod(access.summarize)
+
+
+def _keep_logs(directory: Path) -> str:
+    """Copy a pool's logs to a new directory. Return a line that names it, or "" if there are none."""
+    files = log_files(directory)
+    if not files:
+        return ""
+    kept = Path(tempfile.mkdtemp(prefix="mhsm-logs-"))
+    for file in files:
+        copy = kept / file.relative_to(directory)
+        with suppress(OSError):  # a log may be rotated meanwhile
+            copy.parent.mkdir(parents=True, exist_ok=True)
+            with os.fdopen(open_own_file(file, os.O_RDONLY), "rb") as source, copy.open("wb") as target:
+                shutil.copyfileobj(source, target)
+    return f"the pool's logs are in {kept}"
 
 
 def _print_rejection(message: str) -> None:

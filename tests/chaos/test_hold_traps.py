@@ -95,9 +95,9 @@ def test_a_hold_is_validated_at_once_and_must_be_entered(chaos, notes):
             chaos.hold(*arguments)
     with pytest.raises(ValueError, match="only isolate-partition"):
         chaos.hold("kill-partition", wait_for_lease_end=True)
-    chaos.hold("kill-partition")
+    chaos.hold("kill-partition", fail_on_miss=False)
     chaos.report_unentered_holds()
-    chaos.hold("kill-store", fail_on_miss=True)
+    chaos.hold("kill-store")
     with pytest.raises(AssertionError, match="kill-store"):
         chaos.report_unentered_holds()
     assert ["no with statement" in note for note in notes] == [True, True]

@@ -67,9 +67,15 @@ def check_summary(output):
     assert "test_not_entered: chaos: missed" in notes[2]
 
 
-def test_the_summary_lists_the_misses(machine):
-    output = machine.run(*PYTEST, "test_user.py", "test_grpc.py").stdout
-    assert "5 passed" in output
+def test_only_a_certain_miss_fails_and_the_failed_run_leaves_only_its_logs(machine, tmp_path):
+    output = machine.run(*PYTEST, "--junitxml=junit.xml", "test_user.py", "test_grpc.py", code=1).stdout
+    assert "5 passed, 1 error" in output
+    assert "ERROR test_user.py::test_not_entered" in output
+    named = '<property name="mhsm_fault" value="pause-partition at partition'
+    assert (tmp_path / "junit.xml").read_text().count(named) == 3
+    (logs,) = machine.temporary.glob("mhsm-*")
+    assert f"mhsm: the pool's logs are in {logs}" in output
+    assert {file.suffix for file in logs.rglob("*") if file.is_file()} == {".log"}
     assert "killed_partition: chaos: KeySign signer met kill-partition at partition" in output
     check_summary(output)
 

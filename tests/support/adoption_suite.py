@@ -100,10 +100,10 @@ def test_an_asynchronous_client(key_vault, managed_hsm):
 
 def test_chaos(managed_hsm_chaos, mhsm_regions):
     assert mhsm_regions.status().regions == ()
-    with managed_hsm_chaos.inject_faults("kill-partition", every_seconds=3000) as faults:
+    with managed_hsm_chaos.inject_faults("kill-partition", every_seconds=3000, fail_on_miss=False) as faults:
         assert isinstance(faults, list)
         assert faults == []
-    with managed_hsm_chaos.inject_faults("kill-partition", every_seconds=0.5) as faults:
+    with managed_hsm_chaos.inject_faults("kill-partition", every_seconds=0.5, fail_on_miss=False) as faults:
         while faults == []:
             time.sleep(0.05)
         fault = faults[0]

@@ -159,7 +159,7 @@ def test_seeds_read_files_of_the_current_directory(mhsm_seed, managed_hsm, tmp_p
 def test_continuous_faults(managed_hsm_chaos):
     with pytest.raises(KeyError), managed_hsm_chaos.inject_faults("kill-partition", every_seconds=600):
         raise KeyError
-    with managed_hsm_chaos.inject_faults("kill-partition", every_seconds=1) as faults:
+    with managed_hsm_chaos.inject_faults("kill-partition", every_seconds=1, fail_on_miss=False) as faults:
         while not faults:
             time.sleep(0.1)
     assert {fault.name for fault in faults} == {"kill-partition"}

@@ -118,17 +118,17 @@ def hold(
     help="How long to wait for the pool to recover. With 0, its health is not checked.",
 )
 @click.option(
-    "--fail-on-miss",
-    is_flag=True,
-    help="After the release, exit with 1 if the clients missed a fault, a fault had ended early, or none was "
-    "held.",
+    "--fail-on-miss/--no-fail-on-miss",
+    default=None,
+    help="After the release, exit with 1 if the clients seem to have missed a fault, a fault had ended "
+    "early, or none was held. By default, only a fault at next-request that no request met is an error.",
 )
 @directory_options
 def release(
     fault: str | None,
     partition: int | str | None,
     timeout: int,
-    fail_on_miss: bool,
+    fail_on_miss: bool | None,
     data_dir: Path,
     as_json: bool,
 ) -> None:
@@ -179,7 +179,7 @@ def release(
         raise Failure("; ".join(lines), reason="FAULT_ENDED_EARLY", definite=False)
     if fail_on_miss and not lasted:
         lines.append("--fail-on-miss requires a fault to release")
-    if fail_on_miss and (not lasted or any(miss.is_shown for miss in missed.values())):
+    if (fail_on_miss and not lasted) or any(miss.fails(fail_on_miss) for miss in missed.values()):
         raise Failure("; ".join(lines), reason="FAULT_MISSED", definite=not lasted)
     released = {each.id: _document(each) | {"ended_early": not lasted[each]} for each in lasted}
     for hold_id in missed.keys() & released.keys():

@@ -44,7 +44,7 @@ def inherited(*other_names: str) -> dict[str, str]:
 
 
 def timeout_factor() -> float:
-    """Return the factor by which START_TIMEOUT extends the time limits of a patch; at least 1.
+    """Return the factor by which START_TIMEOUT extends the time limits of a patch or a recovery; at least 1.
 
     fabric_controller/settings.py repeats this function, because the controller must not import this package.
     """

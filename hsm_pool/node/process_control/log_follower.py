@@ -15,6 +15,15 @@ _READ_BYTES_MAX: Final = 256 * 1024
 """How much of one file is read at a time. A longer line is split."""
 
 
+def log_files(directory: Path) -> list[Path]:
+    """Return the logs of a pool's processes, including the rotated ones."""
+    found: list[Path] = []
+    for pattern in _PATTERNS:
+        with suppress(OSError):  # a directory was removed during the search
+            found += directory.glob(pattern)
+    return found
+
+
 class LogFollower:
     """Reads the new lines that are appended to the log files in a data directory. Not thread-safe.
 
@@ -51,11 +60,9 @@ class LogFollower:
             self._files.popitem()[1][1].close()
 
     def _open_new_files(self) -> None:
-        for pattern in _PATTERNS:
-            with suppress(OSError):  # a directory was removed during the search
-                for path in self._directory.glob(pattern):
-                    if "." not in path.stem:  # not NAME.1.log
-                        self._open(path)
+        for path in log_files(self._directory):
+            if "." not in path.stem:  # not NAME.1.log
+                self._open(path)
 
     def _open(self, path: Path) -> None:
         with suppress(OSError):  # it is being rotated, or is not a regular file

@@ -67,7 +67,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addini(real_azure.OPTION, "do not fail a test that sends a request to the real Azure", type="bool")
     parser.addini("mhsm_client_id", "a GUID that the pool accepts as the development client's ID")
     parser.addini("mhsm_client_secret", "the development client's secret; by default, a random one")
-    miss = "fail a test that misses a fault which it holds, instead of listing the miss after the run"
+    miss = "also fail a test that seems to have missed a fault at a numbered partition"
     group.addoption("--mhsm-fail-on-miss", action="store_true", help=miss)
     parser.addini("mhsm_fail_on_miss", miss, type="bool")
     group.addoption("--mhsm-access-report", action="store_true", help="show the roles that the tests need")
@@ -155,9 +155,7 @@ def _mhsm_guard(pytestconfig: pytest.Config) -> None:
 
 # The function has another name because importing the module managed_hsm sets that attribute of its package.
 @pytest.fixture(scope="session", name="managed_hsm")
-def _managed_hsm(
-    tmp_path_factory: pytest.TempPathFactory, pytestconfig: pytest.Config, _mhsm_guard: None
-) -> Iterator[ManagedHSM]:
+def _managed_hsm(pytestconfig: pytest.Config, _mhsm_guard: None) -> Iterator[ManagedHSM]:
     """An activated three-partition pool, shared by the session (one per pytest-xdist worker).
 
     Its environment variables are set for the rest of the session, so ``DefaultAzureCredential()`` and the
@@ -168,7 +166,7 @@ def _managed_hsm(
         return
     with pytest.MonkeyPatch.context() as patch, ExitStack() as stack:
         try:
-            pool = stack.enter_context(pytestconfig.stash[_RUN].pool(patch, tmp_path_factory))
+            pool = stack.enter_context(pytestconfig.stash[_RUN].pool(patch))
         except RuntimeError as error:
             # pytest repeats this for every test, and a traceback would bury the remedy.
             raise pytest.fail.Exception(f"the pool did not start: {error}", pytrace=False) from None
@@ -279,7 +277,8 @@ def managed_hsm_chaos(_mhsm_pool: Session, request: pytest.FixtureRequest) -> It
     The pool is returned to a healthy state after the test.
     """
     fail_on_miss = request.config.getoption("mhsm_fail_on_miss") or request.config.getini("mhsm_fail_on_miss")
-    chaos = _mhsm_pool.chaos(request.node.nodeid, fail_on_miss=fail_on_miss)
+    chaos = _mhsm_pool.chaos(request.node.nodeid, fail_on_miss=fail_on_miss or None)
     yield chaos
+    request.node.user_properties += [("mhsm_fault", fault) for fault in chaos.held()]
     chaos.heal()
     chaos.report_unentered_holds()

@@ -40,6 +40,7 @@ class Run:
         files = (flags.mhsm_access_output, flags.mhsm_access_check)
         self.reports_access = bool(flags.mhsm_access_report or files != (None, None))
         self._config = config
+        self._has_failed = False
         self._launcher: launcher.Launcher | None = None
         self._cleanup = ExitStack()
         config.add_cleanup(self._cleanup.close)
@@ -70,16 +71,12 @@ class Run:
         return self._launcher is None or self._launcher.is_local
 
     @contextmanager
-    def pool(
-        self, patch: pytest.MonkeyPatch, temporary: pytest.TempPathFactory | None
-    ) -> Iterator[ManagedHSM]:
+    def pool(self, patch: pytest.MonkeyPatch) -> Iterator[ManagedHSM]:
         """Run the pool during the block. Raise RuntimeError if it does not start."""
         session = self.session
         options = self._options()
         if shared := os.environ.pop(_SHARED_POOL, ""):
             options["shared"] = Path(shared)
-        if temporary and self.is_local:
-            options["directory"] = temporary.mktemp("managed-hsm")
         pool = session.start(**options)
         self._config.pluginmanager.register(self)
         try:
@@ -89,7 +86,7 @@ class Run:
             yield pool
         finally:
             self._config.pluginmanager.unregister(self)
-            session.stop(self.test)
+            session.stop(self.test, keep_logs=self._has_failed and self.is_local)
             self.findings += session.findings
             self.notes += session.notes
             self.access_reports += session.access_reports
@@ -115,6 +112,9 @@ class Run:
     def pytest_collection_finish(self) -> None:
         """Keep the findings of imported modules apart from those of the first test."""
         self.session.collect(self.test)
+
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        self._has_failed |= report.failed
 
     def pytest_runtest_setup(self, item: pytest.Item) -> None:
         self.test = item.nodeid
@@ -151,7 +151,7 @@ class Proxy:
         config.add_cleanup(patch.undo)
         config.add_cleanup(self._stack.close)
         try:
-            self.pool = self._stack.enter_context(run.pool(patch, None))
+            self.pool = self._stack.enter_context(run.pool(patch))
         except RuntimeError as error:
             raise pytest.UsageError(f"mhsm_proxy: the pool did not start: {error}") from None
 
@@ -160,6 +160,13 @@ class Proxy:
         """Let the first worker use this pool. The controller needs it for conftest.py, but runs no test."""
         if specs and specs[0].popen and self._run.is_local:
             specs[0].env[_SHARED_POOL] = str(self.pool.directory)
+
+    @pytest.hookimpl(optionalhook=True)
+    def pytest_testnodedown(self, node: Any, error: object) -> None:
+        """A crashed worker ran no teardown, and its replacement gets the same pool."""
+        if error and _SHARED_POOL in node.gateway.spec.env:
+            self.pool.chaos().heal()
+            self._run.session.reset("a crashed worker")
 
     @pytest.hookimpl(trylast=True)
     def pytest_sessionfinish(self, session: pytest.Session) -> None:

@@ -32,6 +32,8 @@ def inject_faults(
     every_seconds: float,
     seed: int | None,
     note: Callable[[str], None] = print,
+    *,
+    fail_on_miss: bool = True,
 ) -> Iterator[list[FaultRecord]]:
     """Inject faults into a running pool. See ``managed_hsm_chaos.inject_faults`` for the arguments.
 
@@ -60,21 +62,27 @@ def inject_faults(
             finally:
                 stop.set()
         injecting.result()
-        _note_faults(injector.injected, note)
+        miss = _why_missed(injector.injected)
+        if not miss and (names := never_observed(injector.injected)):
+            note(f"chaos: not checked: recovery from {', '.join(names)}, because no effect was observed")
         lost = []
         try:
             epoch = real_clock.time() - real_clock.monotonic()
             arrivals = count_arrivals(pool, since, injector.injected, epoch)
-            if arrivals.total:
+            if arrivals.total or arrivals.gaps:
                 note(f"chaos: requests: {arrivals.summary}")
             else:
-                note("chaos: unknown: no request of the test arrived at the pool")
+                miss = "no request of the test arrived at the pool"
             lost = writes.check()
             why_unfinished = writes.why_unfinished
         except (AccessError, StateError) as error:  # the test may have revoked a role or filled the pool
             why_unfinished = str(error)
     if lost:
         raise AssertionError("\n".join([f"acknowledged writes lost: {len(lost)}", *lost[:_LINES_MAX]]))
+    if miss and fail_on_miss:
+        raise AssertionError(f"missed: {miss}; to allow that, pass fail_on_miss=False")
+    if miss:
+        note(f"chaos: unknown: {miss}")
     if why_unfinished:
         note(f"chaos: unknown: the check for lost writes did not finish: {why_unfinished}")
         warnings.warn(f"chaos: lost writes were not checked: {why_unfinished}", stacklevel=1)
@@ -82,10 +90,7 @@ def inject_faults(
         note(f"chaos: not checked: {', '.join(writes.not_checked)}")
 
 
-def _note_faults(faults: Sequence[FaultRecord], note: Callable[[str], None]) -> None:
+def _why_missed(faults: Sequence[FaultRecord]) -> str:
     if not faults:
-        note("chaos: unknown: the block ended before the first fault")
-    elif not any(fault.had_victims for fault in faults):
-        note("chaos: unknown: no fault had an observed effect")
-    elif names := never_observed(faults):
-        note(f"chaos: not checked: recovery from {', '.join(names)}, because no effect was observed")
+        return "the block ended before the first fault"
+    return "" if any(fault.had_victims for fault in faults) else "no fault had an observed effect"

@@ -33,10 +33,14 @@ class Miss(NamedTuple):
     kind: Kind
     message: str
 
-    @property
-    def is_shown(self) -> bool:
-        """Whether the miss fails a test that asks for that."""
-        return self.kind is not Kind.NOT_CHECKED
+    is_certain: bool = False
+    """Only a hold at the next request can show that no client met its fault."""
+
+    def fails(self, fail_on_miss: bool | None) -> bool:
+        """Return whether the miss fails a test. ``fail_on_miss`` is None unless the user has chosen."""
+        if fail_on_miss is None:
+            return self.is_certain
+        return fail_on_miss and self.kind is not Kind.NOT_CHECKED
 
 
 def find(pool: PoolUnderTest, hold: Hold) -> Miss | None:
@@ -47,6 +51,7 @@ def find(pool: PoolUnderTest, hold: Hold) -> Miss | None:
         return Miss(
             Kind.NO_REQUEST,
             f"missed: no request met {hold}, because {hold.problem or 'none matched its filters'}",
+            is_certain=True,
         )
     since = holds.start_time(hold)
     if hold.problem or not since:

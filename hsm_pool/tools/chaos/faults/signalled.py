@@ -1,4 +1,4 @@
-"""Lists a process that ``mhsm kill`` has paused as a held fault, so that the controller leaves it alone."""
+"""Lists a process that a user has paused as a held fault, so that the controller leaves it alone."""
 
 from __future__ import annotations
 

@@ -186,14 +186,22 @@ def test_the_checker_does_not_use_up_an_injected_error(target, administrator, pr
 
 def test_the_caller_is_told_what_was_not_checked(target, program):
     notes = []
-    with inject_faults(target.directory, ["kill-partition"], 3600, 1, notes.append):
+    with inject_faults(target.directory, ["kill-partition"], 3600, 1, notes.append, fail_on_miss=False):
         program.create_key("updated", key_type="EC", curve="P-256")
         program.update_key("keys/updated", tags={"a": "b"})
     assert notes == [
-        "chaos: unknown: the block ended before the first fault",
         "chaos: requests: 2 arrived, 0 during a fault",
+        "chaos: unknown: the block ended before the first fault",
         "chaos: not checked: the program's KeyUpdate writes",
     ]
+
+
+def test_a_block_that_ends_before_any_fault_fails(target, program):
+    with (
+        pytest.raises(AssertionError, match="missed: the block ended before the first fault"),
+        inject_faults(target.directory, ["kill-partition"], 3600, 1),
+    ):
+        program.create_key("unharmed", key_type="EC", curve="P-256")
 
 
 def test_a_block_without_faults_is_reported_even_if_the_writes_cannot_be_checked(target, monkeypatch):
@@ -204,11 +212,10 @@ def test_a_block_without_faults_is_reported_even_if_the_writes_cannot_be_checked
     notes = []
     with (
         pytest.warns(UserWarning, match="the role was revoked"),
-        inject_faults(target.directory, ["kill-partition"], 3600, 1, notes.append),
+        inject_faults(target.directory, ["kill-partition"], 3600, 1, notes.append, fail_on_miss=False),
     ):
         pass
     assert notes == [
-        "chaos: unknown: the block ended before the first fault",
         "chaos: unknown: no request of the test arrived at the pool",
         "chaos: unknown: the check for lost writes did not finish: the role was revoked",
     ]
@@ -218,7 +225,7 @@ def test_an_incomplete_log_is_a_warning_and_not_a_pass(target, program, monkeypa
     monkeypatch.setattr(Committed, "add", lambda log, _: setattr(log, "has_gap", True))
     with (
         pytest.warns(UserWarning, match="lost writes were not checked"),
-        inject_faults(target.directory, ["kill-partition"], 3600, 1),
+        inject_faults(target.directory, ["kill-partition"], 3600, 1, fail_on_miss=False),
     ):
         pass
 
