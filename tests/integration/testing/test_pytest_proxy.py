@@ -24,6 +24,20 @@ import os, pathlib, settings
 
 pathlib.Path(f"pool-{os.getpid()}").write_text(os.environ["MHSM_DATA_DIR"])
 """
+CRASH = """
+import os, time
+
+def test_crash(mhsm_faults, mhsm_clock, managed_hsm_chaos):
+    mhsm_clock.advance("400d")
+    mhsm_faults.add(status=503)
+    managed_hsm_chaos.pause(1)
+    os._exit(1)
+
+def test_next(managed_hsm):
+    assert not list(managed_hsm.administrator.list_faults())
+    assert managed_hsm.administrator.get_clock().now.ToSeconds() < time.time() + 3600
+    assert managed_hsm.administrator.partition_status(1).fresh
+"""
 ENDLESS_TEST = """
 import os, signal
 
@@ -82,6 +96,15 @@ def test_a_suite_with_production_urls_passes(machine, project, options, processe
     assert "add --mhsm-allow-host 127.0.0.4" in ended.stdout + ended.stderr
     pools = {Path(file.read_text()) for file in project.glob("pool-*")}
     assert [directory.exists() for directory in pools] == [False] * processes
+
+
+@pytest.mark.pool
+@pytest.mark.full
+def test_the_replacement_of_a_crashed_worker_starts_from_the_seeded_state(machine, project):
+    (project / "test_app.py").write_text(CRASH)
+    ended = machine.run(*PYTEST, "--mhsm-proxy", "--numprocesses=1", code=1)
+    assert "1 failed, 1 passed" in ended.stdout
+    assert "mhsm: the pool's logs are in" in ended.stdout
 
 
 @pytest.mark.pool
