@@ -203,12 +203,14 @@ class ShareRefused(RequestError):
 class BackupRefused(RequestError):
     """The backup was rejected because it is modified, truncated or from another security domain.
 
-    The error does not disclose which of these causes applies.
+    The error does not disclose which of these causes applies. If the pool is at fault, it has a ``cause``.
     """
 
     reason = "BACKUP_REFUSED"
+    WEAKER_POOL: ClassVar[str] = "weaker_pool"
+    """The ``cause`` metadata if the pool lacks protections of the pool that the backup is from."""
     WRONG_KEY: ClassVar[str] = "wrong_backup_key"
-    """The ``cause`` metadata if the pool is at fault: its backup key does not match its security domain."""
+    """The ``cause`` metadata if the pool's backup key does not match its security domain."""
 
 
 class StateError(MHSMError):

@@ -11,6 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TypeVar
 
+from hsm_pool.client import restore_advice
 from hsm_pool.client.builders import backup_calls
 from hsm_pool.client.calls import Call
 from hsm_pool.client.locations import Location, local_path, open_location
@@ -39,6 +40,7 @@ __all__ = [
     "check",
     "created",
     "download",
+    "is_placeholder",
     "locate",
     "manifest_of",
     "restore",
@@ -251,22 +253,32 @@ def manifest_of(location: Location) -> bytes:
 def check(pool: Pool, location: Location, manifest: bytes) -> backup_pb2.CheckRestoreResponse:
     """Check that the pool can restore a backup, and compare the pool with the one that the backup is from.
 
-    ``review.exceptions`` has each protection that the pool lacks, or says why the settings are unknown.
+    ``review.exceptions`` describes each protection that the pool lacks, with its remedy, or says why the
+    settings are unknown. If ``review.blocking`` is not empty, :func:`restore` needs ``accept_exceptions``.
 
     Raises:
         BackupRefused: The backup cannot be restored to this pool.
     """
-    first_part = b""
-    # A missing or modified part is an error only where the caller verifies or restores that part.
+    first_part = _first_part(location, manifest)
+    checked = pool.call(backup_calls.check_restore(manifest, first_part))
+    review = checked.review
+    if not checked.HasField("review"):
+        cause = "the partition's firmware is too old" if first_part else f"{_part(0)} is missing or modified"
+        review.exceptions.append(f"the backup's settings and officers were not compared: {cause}")
+    elif review.HasField("pool"):
+        review.exceptions[:] = restore_advice.describe(review, pool.connection)
+    elif review.exceptions:  # firmware of release 1.9 sends only text, so every exception counts
+        review.blocking.append("unknown")
+    return checked
+
+
+def _first_part(location: Location, manifest: bytes) -> bytes:
+    """Return b"" for a missing or modified part, which is an error only where it is verified or staged."""
     with suppress(InvalidField, OSError):
         content = location.read(_part(0), BACKUP_PART_BYTES_MAX)
         if [encode(hashlib.sha256(content).digest())] == _field(manifest, MANIFEST, "parts", list)[:1]:
-            first_part = content
-    checked = pool.call(backup_calls.check_restore(manifest, first_part))
-    if not checked.HasField("review"):
-        cause = "the partition's firmware is too old" if first_part else f"{_part(0)} is missing or modified"
-        checked.review.exceptions.append(f"the backup's settings and officers were not compared: {cause}")
-    return checked
+            return content
+    return b""
 
 
 def created(manifest: bytes) -> str:
@@ -300,29 +312,43 @@ def download(pool: Pool, source: Location, target: Location, progress: Progress)
     target.write(MANIFEST, manifest)
 
 
-def restore(pool: Pool, location: Location, progress: Progress) -> backup_pb2.Restore:
+def restore(
+    pool: Pool, location: Location, progress: Progress, *, accept_exceptions: bool = False
+) -> backup_pb2.Restore:
     """Replace the pool's contents with the full backup at ``location``.
 
-    If an earlier restore of the same backup was interrupted, that restore is resumed.
+    If an earlier restore of the same backup was interrupted, that restore is resumed. With
+    ``accept_exceptions``, the pool may lack protections of the backup's pool; :func:`check` lists them.
 
     Raises:
-        BackupRefused: The backup cannot be restored to this pool, or a part was modified; nothing changes.
+        BackupRefused: The backup cannot be restored to this pool, a part was modified, or the pool is weaker
+            than the backup's (the ``cause`` is ``BackupRefused.WEAKER_POOL``); nothing changes.
         InvalidField: A part is missing; nothing changes.
         LimitExceeded: The backup exceeds the pool's key limit; nothing changes.
         RestoreState: A restore of another backup is in progress.
     """
     manifest = manifest_of(location)
-    pool.call(backup_calls.check_restore(manifest))
+    review = check(pool, location, manifest).review
+    if review.blocking and not accept_exceptions:  # firmware of release 1.9 would not reject it
+        message = "\n".join(["this pool is weaker than the backup's:", *review.exceptions])
+        raise BackupRefused(message, cause=BackupRefused.WEAKER_POOL)
     state = pool.call(backup_calls.get_restore())
     if state is None or _is_finished(state):
-        state = pool.call(backup_calls.start_restore(manifest))
+        first_part = _first_part(location, manifest)
+        state = pool.call(
+            backup_calls.start_restore(manifest, first_part=first_part, accept_exceptions=accept_exceptions)
+        )
     elif state.backup_id != _field(manifest, MANIFEST, "backup_id", str):
         raise RestoreState("a restore of another backup is in progress; cancel it first")
     try:
         for index in range(state.parts):
             if index not in state.staged_parts and state.phase == backup_pb2.RESTORE_PHASE_STAGING:
                 content = location.read(_part(index), BACKUP_PART_BYTES_MAX)
-                state = pool.call(backup_calls.stage_restore_part(state.restore_id, index, content))
+                state = pool.call(
+                    backup_calls.stage_restore_part(
+                        state.restore_id, index, content, accept_exceptions=accept_exceptions
+                    )
+                )
             progress("parts staged", index + 1, state.parts)
         state = pool.call(backup_calls.commit_restore(state.restore_id))
     except (BackupRefused, InvalidField, LimitExceeded):
@@ -364,9 +390,14 @@ def await_end(pool: Pool, state: backup_pb2.Restore, progress: Progress) -> back
     return state
 
 
+def is_placeholder(key: keys_pb2.Key) -> bool:
+    """Return whether a restored key's newest version was unreadable when the backup was taken."""
+    return VersionUnreadable.tag in key.tags and not key.attributes.created.seconds
+
+
 def restore_warning(location: Location, key: keys_pb2.Key | None = None) -> str:
     """Return a warning if a backup has placeholders, or "". It names the restored ``key`` if that is one."""
-    if key and VersionUnreadable.tag in key.tags and not key.attributes.created.seconds:
+    if key and is_placeholder(key):
         return f"the backup lacks the material of {key.name}, which cannot be used: restore an earlier backup"
     if UNREADABLE not in location.names():
         return ""

@@ -7,22 +7,22 @@ from tests.mutants.mutant import Mutant
 _SEARCH = ("tests/simulation/test_operators.py::test_many_histories_pass",)
 _JOURNAL = "hsm_pool/partition/core/regions/journal.py"
 _SHORT = r".*\s+shortened from \d+ to [12]?\d steps"
-_PROTECTIONS = "hsm_pool/partition/backup/protections.py"
+_COMPARISON = "hsm_pool/partition/backup/comparison.py"
 _INHERITED = "hsm_pool/cli/pool/up/inherited_settings.py"
-_LACKING = "if not _covers(own.protections"
+_LACKING = "if not covered]"
 _REMOVED_EXCEPTIONS = (
     *(
-        (f"a backup's {name}", _PROTECTIONS, _LACKING, f"if {name!r} not in name and {_LACKING[3:]}")
+        (f"a backup's {name}", _COMPARISON, _LACKING, f"if name != {name!r} and not covered]")
         for name in (
+            "officers",
             "attended",
-            "purge protection",
-            "network rules",
-            "Azure Policy",
-            "admission",
-            "test clock",
+            "purge_protection",
+            "network_rules",
+            "policy_assignments",
+            "admission_policy",
+            "clock_offset_ms",
         )
     ),
-    ("a backup's officers", _PROTECTIONS, "if is_newer and is_same_pool:", "if True:"),
     ("a lagging disk", _INHERITED, "if findings.missing_sequence:", "if False:"),
     ("older settings", _INHERITED, "(age := findings.older_settings):", "(age := None):"),
     ("a reset test clock", _INHERITED, "if lost.partition.testing:", "if False:"),

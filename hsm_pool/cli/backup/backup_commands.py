@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import json
 import os
+import shlex
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, Final, NoReturn
 
 import click
 from click.core import ParameterSource
@@ -31,18 +32,24 @@ from hsm_pool.cli.common.prompts import confirmed
 from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.common.terminal import echo, warn
 from hsm_pool.cli.keys.key_output import resource
-from hsm_pool.client import backups
+from hsm_pool.client import backups, restore_advice
 from hsm_pool.client.builders import backup_calls
-from hsm_pool.client.connection import NoConnection, PoolElsewhere, PoolStarting
-from hsm_pool.client.locations import Location, local_path, open_location
+from hsm_pool.client.connection import Connection, NoConnection, PoolElsewhere, PoolStarting
+from hsm_pool.client.locations import local_path, open_location
 from hsm_pool.client.pool import Pool
 from hsm_pool.common import effects
-from hsm_pool.errors import NotActivated, PermissionDenied, RestoreState, Unauthenticated
+from hsm_pool.errors import (
+    BackupRefused,
+    NotActivated,
+    PermissionDenied,
+    RestoreState,
+    Unauthenticated,
+    VersionUnreadable,
+)
 from hsm_pool.status import restores
 from hsm_pool.status.findings import as_text
 from hsm_pool.tools.harness.interruption import interruptible
 from mhsm.backup.v1 import backup_pb2
-from mhsm.keys.v1 import keys_pb2
 
 _output_option = click.option(
     "--output",
@@ -52,6 +59,10 @@ _output_option = click.option(
 )
 _from_option = click.option(
     "--from", "location", required=True, help="Directory or URL of a backup, or its manifest.json."
+)
+_ACCEPT: Final = "--accept-exceptions"
+_accept_option = click.option(
+    _ACCEPT, is_flag=True, help="Accept that this pool lacks protections of the pool that the backup is from."
 )
 
 
@@ -90,7 +101,7 @@ def create(output: str, partition: int | None, common: CommonOptions) -> None:
     """Take a full backup. To resume an interrupted backup, run the command again with the same --output.
 
     The backup contains the pool's keys and roles, its vaults with their contents, and the Payment HSM's local
-    master keys (LMKs).
+    master keys (LMKs). If a version is unreadable, the backup has all others, and the exit code is 1.
     """
     with common.connect() as pool, interruptible(), progress_bars(as_json=common.as_json) as progress:
         try:
@@ -103,9 +114,6 @@ def create(output: str, partition: int | None, common: CommonOptions) -> None:
             text = f"interrupted: the backup in {output} is not complete; retry within ten minutes to resume"
             fail(text, f"mhsm backup create --output {quote(output)}", INTERRUPTED)
         lost_access.save_names(pool.connection, location)
-    if backup.warning:
-        warn(backup.warning)
-        echo("keep your earlier backups; during a patch, another --partition may read them", err=True)
     common.report(
         {
             "output": output,
@@ -117,8 +125,13 @@ def create(output: str, partition: int | None, common: CommonOptions) -> None:
             "unreadable_versions": backup.unreadable_versions,
         },
         text=f"{format_count(backup.keys, 'object')} in {output} ({backup.bytes_written:,} bytes)",
-        next_steps=f"mhsm backup check --from {quote(output)}",
+        next_steps="" if backup.warning else f"mhsm backup check --from {quote(output)}",
     )
+    if backup.warning:
+        hint = "keep this backup and your earlier ones; during a patch, another --partition may read them"
+        raise Failure(
+            backup.warning, f"{hint}\nmhsm help backup", reason=VersionUnreadable.reason, definite=False
+        )
 
 
 @backup_group.command("check", short_help="Check whether this pool can restore a backup.")
@@ -135,12 +148,15 @@ def create(output: str, partition: int | None, common: CommonOptions) -> None:
     help="Use no pool: only compare --security-domain with the manifest, and the parts with their digests. "
     "This does not detect a modified manifest.",
 )
+@_accept_option
 @as_administrator
-def check(location: str, domain_file: Path | None, offline: bool, common: CommonOptions) -> None:
+def check(
+    location: str, domain_file: Path | None, offline: bool, accept_exceptions: bool, common: CommonOptions
+) -> None:
     """Check whether a backup can be restored in this pool and in a recovery, without changing anything.
 
-    It warns of each protection of the backup's pool that this pool lacks, and of a --security-domain file
-    that a change of officers has superseded.
+    The exit code is 1 if this pool is weaker than the backup's, if the backup has unreadable versions, or if
+    a change of officers has superseded the --security-domain file.
 
     If there is no pool yet, or it is not activated, --security-domain implies --offline. If the pool is
     stopped, or --data-dir names no pool, the exit code is 5.
@@ -151,7 +167,7 @@ def check(location: str, domain_file: Path | None, offline: bool, common: Common
         _check_without_pool(location, domain_file, common)
         return
     try:
-        _check_in_pool(location, domain_file, common)
+        _check_in_pool(location, domain_file, common, accept_exceptions=accept_exceptions)
     except (NoConnection, NotActivated) as error:
         if domain_file is None or isinstance(error, PoolStarting | PoolElsewhere):
             raise
@@ -179,11 +195,12 @@ def _check_without_pool(location: str, domain_file: Path, common: CommonOptions)
         "no pool was used, so the manifest's authenticity, the backup key and the officers were not "
         "verified; a superseded file, or that of a cancelled ceremony, can have the same pool and generation"
     )
+    unreadable = backups.restore_warning(source)
     common.report(
         {
             "keys": json.loads(manifest)["keys"],
             "keys_replaced": 0,
-            "has_unreadable_versions": _warn_if_unreadable(source),
+            "has_unreadable_versions": bool(unreadable),
             "recovery_verified": False,
             "not_verified": ["manifest", "backup_key"],
             "security_domain_superseded": None,
@@ -193,34 +210,62 @@ def _check_without_pool(location: str, domain_file: Path, common: CommonOptions)
         + _taken(manifest),
         next_steps="to verify the rest, upload that file to a new pool, and check again\nmhsm help recovery",
     )
+    _fail_if_unreadable(unreadable)
 
 
-def _check_in_pool(location: str, domain_file: Path | None, common: CommonOptions) -> None:
+def _check_in_pool(
+    location: str, domain_file: Path | None, common: CommonOptions, *, accept_exceptions: bool
+) -> None:
     with common.connect() as pool, progress_bars(as_json=common.as_json) as progress:
         source = backups.locate(location)
         manifest = backups.manifest_of(source)
         counts = backups.check(pool, source, manifest)
         backups.verify_parts(source, manifest, progress)
     is_verified = recovery_check.verify(counts, json.loads(manifest)["generation"], domain_file)
-    is_superseded = recovery_check.warn_if_superseded(counts, domain_file) if domain_file else None
-    has_unreadable = _warn_if_unreadable(source)
+    is_superseded = recovery_check.is_superseded(counts, domain_file) if domain_file else None
+    unreadable = backups.restore_warning(source)
+    is_weaker = bool(counts.review.blocking) and not accept_exceptions
     exceptions = _warn_of_exceptions(counts)
     # A drill ends here, so suggest the command that destroys nothing.
-    command = "restore-key NAME" if counts.keys_replaced else "restore"
+    command = "restore-key NAME" if counts.keys_replaced else "restore" + f" {_ACCEPT}" * accept_exceptions
+    condition = " once the exceptions are corrected or accepted" if is_weaker else ""
     common.report(
         {
             "keys": counts.keys,
             "keys_replaced": counts.keys_replaced,
-            "has_unreadable_versions": has_unreadable,
+            "has_unreadable_versions": bool(unreadable),
             "recovery_verified": is_verified,
             "security_domain_superseded": is_superseded,
             "exceptions": exceptions,
             **_manifest_summary(manifest),
         },
-        text=f"{format_count(counts.keys, 'object')} can be restored; "
+        text=f"{format_count(counts.keys, 'object')} can be restored{condition}; "
         f"a full restore destroys the {counts.keys_replaced} here; {_taken(manifest)}",
-        next_steps=f"mhsm backup {command} --from {quote(location)}",
+        next_steps="" if is_weaker or is_superseded else f"mhsm backup {command} --from {quote(location)}",
     )
+    if domain_file and is_superseded:
+        recovery_check.fail_as_superseded(domain_file)
+    if is_weaker:
+        _fail_as_weaker(counts.review, pool.connection, f"mhsm backup check --from {quote(location)}")
+    _fail_if_unreadable(unreadable)
+
+
+def _fail_as_weaker(review: backup_pb2.RestoreReview, connection: Connection, command: str) -> NoReturn:
+    steps = restore_advice.new_pool_steps(review, connection) or ["correct the exceptions, and try again"]
+    fail(
+        "this pool is weaker than the backup's, so it rejects a full restore",
+        "\n".join([*steps, "or, to do without those protections:", f"{command} {_ACCEPT}"]),
+        reason=BackupRefused.reason,
+    )
+
+
+def _fail_if_unreadable(warning: str) -> None:
+    if warning:
+        fail(
+            warning,
+            "keep a backup that precedes the fault\nmhsm help backup",
+            reason=VersionUnreadable.reason,
+        )
 
 
 def _taken(manifest: bytes) -> str:
@@ -233,25 +278,19 @@ def _warn_of_exceptions(checked: backup_pb2.CheckRestoreResponse) -> list[str]:
     return list(checked.review.exceptions)
 
 
-def _warn_if_unreadable(source: Location, key: keys_pb2.Key | None = None) -> bool:
-    warning = backups.restore_warning(source, key)
-    if warning:
-        warn(warning)
-    return bool(warning)
-
-
 @backup_group.command("restore")
 @_from_option
 @yes_option
+@_accept_option
 @as_administrator
-def restore(location: str, yes: bool, common: CommonOptions) -> None:
+def restore(location: str, yes: bool, accept_exceptions: bool, common: CommonOptions) -> None:
     """Replace ALL keys of this pool with those of a backup. Run it again to resume after an interruption.
 
     Roles and vaults are replaced too. If the backup contains Payment HSM local master keys (LMKs), they
     replace the pool's LMKs.
 
-    The restore changes no setting and no officer. Before its confirmation, it shows the backup's date, and
-    each protection of the backup's pool that this pool lacks.
+    The restore changes no setting and no officer. If this pool is weaker than the backup's, the restore is
+    rejected, even with --yes, until you correct the pool or pass --accept-exceptions.
 
     After a restore from another pool, the principals development and administrator have the access that they
     had there. For any other principal, the command prints the commands that return its access.
@@ -262,7 +301,10 @@ def restore(location: str, yes: bool, common: CommonOptions) -> None:
         counts = backups.check(pool, source, manifest)
         echo(f"{_taken(manifest)}; it lacks any later change, even a revocation", err=True)
         exceptions = _warn_of_exceptions(counts)
-        _warn_if_unreadable(source)
+        if counts.review.blocking and not accept_exceptions:
+            _fail_as_weaker(counts.review, pool.connection, f"mhsm backup restore --from {quote(location)}")
+        if unreadable := backups.restore_warning(source):
+            warn(unreadable)
         source_pool_id = _manifest_summary(manifest)["source_pool_id"]
         lmk_hint = ""
         if pool.connection.payment:
@@ -273,13 +315,15 @@ def restore(location: str, yes: bool, common: CommonOptions) -> None:
             lmk_hint += "and check the backup again"
         replaced = format_count(counts.keys_replaced, "object")
         prompt = f"destroy the {replaced} of this pool and restore {counts.keys}?"
-        if not yes and not confirmed(prompt, f"mhsm backup restore --from {quote(location)} --yes"):
+        options = [_ACCEPT] * accept_exceptions
+        again = shlex.join(["mhsm", "backup", "restore", "--from", location, *options, "--yes"])
+        if not yes and not confirmed(prompt, again):
             fail("nothing was done")
         with interruptible(), progress_bars(as_json=common.as_json) as progress:
             try:
-                state = backups.restore(pool, source, progress)
+                state = backups.restore(pool, source, progress, accept_exceptions=accept_exceptions)
             except KeyboardInterrupt:
-                _fail_if_restoring(pool, location)
+                _fail_if_restoring(pool, location, options)
                 raise
         principals, steps = lost_access.summarize(pool, source, source_pool_id)
     text = "1 object is restored" if counts.keys == 1 else f"{counts.keys} objects are restored"
@@ -295,12 +339,12 @@ def restore(location: str, yes: bool, common: CommonOptions) -> None:
     )
 
 
-def _fail_if_restoring(pool: Pool, location: str) -> None:
+def _fail_if_restoring(pool: Pool, location: str, options: list[str]) -> None:
     """After an interruption, exit with the steps to continue the restore, if one is in progress."""
     state = restores.active_restore(pool)
     if state is not None:
         message = f"interrupted: {restores.status_line(state)}"
-        next_steps = as_text(restores.steps(state, location))
+        next_steps = as_text(restores.steps(state, location, *options))
         raise Failure(message, next_steps, INTERRUPTED, definite=False) from None
 
 
@@ -314,12 +358,17 @@ def restore_key(name: str, location: str, request_id: str, common: CommonOptions
     with common.connect() as pool, progress_bars(as_json=common.as_json) as progress:
         source = backups.locate(location)
         restored = backups.restore_key(pool, source, resource(name), progress, request_id)
-    _warn_if_unreadable(source, restored)
+    warning = backups.restore_warning(source, restored)
+    is_unusable = backups.is_placeholder(restored)
+    if warning and not is_unusable:
+        warn(warning)
     common.report(
         {"name": restored.name},
         text=f"restored {restored.name}",
         next_steps=f"mhsm key versions {quote(name)}",
     )
+    if is_unusable:
+        raise Failure(warning, "mhsm help backup", reason=VersionUnreadable.reason, definite=False)
 
 
 @backup_group.command("status")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from pathlib import Path
+from typing import NoReturn
 
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.file_kinds import FileKind, reject_other_kind
@@ -37,7 +38,7 @@ def verify(checked: CheckRestoreResponse, generation: int, domain_file: Path | N
     return checked.recoverable
 
 
-def warn_if_superseded(checked: CheckRestoreResponse, domain_file: Path) -> bool | None:
+def is_superseded(checked: CheckRestoreResponse, domain_file: Path) -> bool | None:
     """Return whether the backup's generation has a newer file than this one, or None if that is unknown."""
     newest = checked.review
     if not newest.newest_file_digest:
@@ -46,15 +47,19 @@ def warn_if_superseded(checked: CheckRestoreResponse, domain_file: Path) -> bool
     if hashlib.sha256(domain.serialise()).digest() == newest.newest_file_digest:
         return False
     if domain.sharing <= newest.newest_file_sharing:
-        warn(
-            f"{domain_file} is superseded: a recovery with it puts its {len(domain.officers)} officers and "
-            f"its quorum of {domain.required} in force, instead of those of the last change of officers; "
-            "keep the file of that change with your backups"
-        )
         return True
     if checked.HasField("recoverable"):  # the pool is in this generation, and has not seen that change
         warn(f"{domain_file} is newer than this pool's security-domain file, or from a cancelled ceremony")
     return None
+
+
+def fail_as_superseded(domain_file: Path) -> NoReturn:
+    domain = _read(domain_file)
+    fail(
+        f"{domain_file} is superseded: a recovery with it puts its {len(domain.officers)} officers and "
+        f"its quorum of {domain.required} in force, instead of those of the last change of officers",
+        "keep the file of that change with your backups, and check that file instead\nmhsm help ceremonies",
+    )
 
 
 def compare_without_pool(domain_file: Path, manifest: bytes) -> None:

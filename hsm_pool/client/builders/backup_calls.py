@@ -43,16 +43,34 @@ def check_restore(manifest: bytes, first_part: bytes = b"") -> Call[backup_pb2.C
     return _backup("CheckRestore", request, "read", lambda response: response)
 
 
-def start_restore(manifest: bytes, request_id: str | None = None) -> Call[backup_pb2.Restore]:
+def start_restore(
+    manifest: bytes,
+    request_id: str | None = None,
+    *,
+    first_part: bytes = b"",
+    accept_exceptions: bool = False,
+) -> Call[backup_pb2.Restore]:
     request = message(
-        backup_pb2.StartRestoreRequest, manifest=manifest, request_id=request_id_or_new(request_id)
+        backup_pb2.StartRestoreRequest,
+        manifest=manifest,
+        request_id=request_id_or_new(request_id),
+        first_part=first_part,
+        accept_exceptions=accept_exceptions,
     )
     return _restore("StartRestore", request, "mutation")
 
 
-def stage_restore_part(restore_id: str, index: int, content: bytes) -> Call[backup_pb2.Restore]:
+def stage_restore_part(
+    restore_id: str, index: int, content: bytes, *, accept_exceptions: bool = False
+) -> Call[backup_pb2.Restore]:
     """Build a StageRestorePart call, which uploads one part (file) of a backup. The call is idempotent."""
-    request = message(backup_pb2.StageRestorePartRequest, restore_id=restore_id, index=index, content=content)
+    request = message(
+        backup_pb2.StageRestorePartRequest,
+        restore_id=restore_id,
+        index=index,
+        content=content,
+        accept_exceptions=accept_exceptions,
+    )
     return _restore("StageRestorePart", request)
 
 

@@ -319,7 +319,9 @@ def _backup(keys: PoolKeys, records: list[model.Record]) -> None:
     domain_file = record_pb2.DomainFileIdentity(
         digest=bytes(32), generation=1, sharing=2, required=3, officers=["a"]
     )
-    origin = record_pb2.BackupOrigin(format=1, protections={"name": protection}, domain_file=domain_file)
+    origin = record_pb2.BackupOrigin(
+        format=1, protections={"name": protection}, domain_file=domain_file, facts={"purge_protection": True}
+    )
     # One entry in each part, so that there are several parts and the order is kept.
     plaintexts = [
         contents.serialize_part(keys, [entry], origin=origin).reveal()

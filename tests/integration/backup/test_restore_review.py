@@ -1,33 +1,40 @@
-"""A restore shows a backup's date, and each protection of the backup's pool that its own pool lacks."""
+"""A pool rejects a restore if it lacks a protection of the backup's pool, and the client says what to do."""
 
 from __future__ import annotations
 
 import json
+import re
+import shlex
 import shutil
 from dataclasses import replace
 from itertools import product
 from pathlib import Path
+from types import SimpleNamespace
 
+import click
 import pytest
 from click.testing import CliRunner
 
 from hsm_pool import limits
 from hsm_pool.cli.main import mhsm
+from hsm_pool.client import backups, restore_advice
+from hsm_pool.client.builders import backup_calls
 from hsm_pool.client.locations import open_location
 from hsm_pool.cloud.process import backup_work
 from hsm_pool.cloud.resource_manager import policy_catalog
 from hsm_pool.common import settings
-from hsm_pool.common.azure import cloud_identity
 from hsm_pool.common.azure.azure_policy.object_rules import OBJECT_DEFINITIONS
 from hsm_pool.common.azure.azure_policy.pool_policy import PoolPolicy, ScopedRules
 from hsm_pool.common.azure.firewall import Firewall
+from hsm_pool.errors import BackupRefused
 from hsm_pool.node.provisioning.layout import ExternalIssuer, NewPool, provision
 from hsm_pool.partition.attestation import admission_policy
-from hsm_pool.partition.backup import disk_review, protections
+from hsm_pool.partition.backup import comparison, origins, protections
 from hsm_pool.partition.core.model import POOL
 from hsm_pool.partition.core.state import State
 from hsm_pool.partition.runtime import activation
 from hsm_pool.partition.services.admin.backups import Backups
+from mhsm.backup.v1.protections_pb2 import Protections
 from security_domain import domain
 
 pytestmark = pytest.mark.slow
@@ -48,42 +55,47 @@ def rules(*networks, **more):
 
 AUTHORITY = settings.AttestationAuthority("https://attest.example", "/keys.json", "")
 ADMISSION = {"admission-policy.json": admission_policy.default_document().encode()}
+PLAIN = {"plain_endpoint": "127.0.0.1:3"}
 CASES = [
-    # The setting, its stricter and its weaker value, and a part of the remedy.
-    ("attended", {"attended": True}, {}, "new pool, created with --attended"),
-    ("token issuer", {"tokens": None}, {}, "--token-issuer none"),
-    ("initial administrators", {}, {"administrators": (GUID,)}, "no --administrator"),
-    ("attestation authorities", {}, {"attestation_authorities": (AUTHORITY,)}, "without --attestation"),
-    ("external key manager", {}, {"external_key_manager": "localhost:1"}, "--external-key-manager none"),
-    ("firmware repository", {}, {"firmware_repository": Path("repository")}, "without --firmware"),
-    ("on an audit failure", {}, {"audit_failure": "continue"}, "mhsm up --audit-failure stop"),
-    ("purge protection", {"purge_protection": True}, {}, "--enable-purge-protection true"),
-    ("purge protection", {"record": {"purge_protection": True}}, {}, "--hsm-name contoso"),
-    ("retention of deleted keys in days", {}, {"recoverable_days": 7}, "--recoverable-days 90"),
-    ("key limits", {"keys_max": 5}, {}, "--keys-max 5"),
-    ("strict mode", {"strict": True}, {}, "mhsm up --strict"),
-    ("strict mode", {"strict": True}, {"strict": True, "strict_except": ("a",)}, "mhsm up --strict"),
-    ("Payment HSM", {}, {"payment": True}, "--no-payment"),
-    ("test controls", {}, {"testing": True}, "without --testing"),
-    ("test clock", {"record": {"clock_offset_ms": 86_400_000}}, {}, "mhsm clock advance 1d"),
-    ("minimum security version", {"record": {"security_version_floor": 2}}, {}, "mhsm-fabric patch"),
+    # The protection, its stricter and its weaker value, and a part of the remedy.
+    ("attended", {"attended": True}, {}, "--attended"),
+    ("token_issuer", {"tokens": None}, {}, "--token-issuer none"),
+    ("initial_administrators", {}, {"administrators": (GUID,)}, "needs a new pool"),
+    ("attestation_authorities", {}, {"attestation_authorities": (AUTHORITY,)}, "needs a new pool"),
+    ("external_key_manager", {}, {"external_key_manager": "localhost:1"}, "--external-key-manager none"),
+    ("firmware_repository", {}, {"firmware_repository": Path("repository")}, "needs a new pool"),
+    ("stops_on_audit_failure", {}, {"audit_failure": "continue"}, "mhsm up --audit-failure stop"),
+    ("purge_protection", {"purge_protection": True}, {}, "mhsm up --purge-protection --data-dir 'a pool'"),
+    ("purge_protection", {"record": {"purge_protection": True}}, {}, "mhsm up --purge-protection"),
+    ("recoverable_days", {"recoverable_days": 8}, {"recoverable_days": 7}, "--recoverable-days 8"),
+    ("key_limits", {"keys_max": 5}, {"keys_max": 6}, "--keys-max 5"),
+    ("key_limits", {"versions_per_key_max": 5}, {}, "--versions-per-key-max 5"),
+    ("strict_mode", {"strict": True}, {"strict": False}, "mhsm up --strict"),
+    ("strict_mode", {"strict": True}, {"strict": True, "strict_except": ("data-action",)}, "up --strict"),
+    ("payment_hsm", {}, {"payment": {}}, "--no-payment"),
+    ("payment_hsm", {"payment": {}}, {"payment": PLAIN}, "--payment-plain-port 0"),
+    ("payment_hsm", {"payment": {"pin_failures_max": 9}}, {"payment": {}}, "--payment-pin-failures-max 9"),
+    ("testing", {}, {"testing": True}, "needs a new pool"),
     (
-        "key management through Resource Manager",
-        {},
-        {"record": {"key_management_through_arm": True}},
-        "false",
+        "clock_offset_ms",
+        {"testing": True, "record": {"clock_offset_ms": 3 * 86_400_000}},
+        {"testing": True, "record": {"clock_offset_ms": 86_400_000}},
+        "mhsm clock advance 2d",
     ),
-    ("network rules", {"files": rules("192.0.2.0/24")}, {}, '[{"value": "192.0.2.0/24"}]'),
-    ("network rules", {"files": rules()}, {"files": rules("192.0.2.0/24")}, '"ipRules": []'),
-    ("network rules", {"files": rules(trusted_services=False)}, {"files": rules()}, '"bypass": "None"'),
-    ("network rules", {"files": {"firewall.json": b"damaged"}}, {}, '"defaultAction": "Deny"'),
-    ("Azure Policy assignment expiry", {"files": policy()}, {}, f"--policy {DAYS_LEFT.name}"),
-    ("Azure Policy assignment expiry", {"files": policy()}, {"files": policy(enforced=False)}, "create"),
+    ("security_version", {"record": {"security_version_floor": 2}}, {}, "patch the pool"),
+    ("key_management_through_arm", {}, {"record": {"key_management_through_arm": True}}, "--value false"),
+    ("network_rules", {"files": rules("192.0.2.0/24")}, {}, '[{"value": "192.0.2.0/24"}]'),
+    ("network_rules", {"files": rules()}, {"files": rules("192.0.2.0/24")}, '"ipRules": []'),
+    ("network_rules", {"files": rules("192.0.2.0/24")}, {"files": rules("192.0.0.0/16")}, "contoso"),
+    ("network_rules", {"files": rules(trusted_services=False)}, {"files": rules()}, '"bypass": "None"'),
+    ("network_rules", {"files": {"firewall.json": b"damaged"}}, {}, '"defaultAction": "Deny"'),
+    ("policy_assignments", {"files": policy()}, {}, f"--policy {DAYS_LEFT.name}"),
+    ("policy_assignments", {"files": policy()}, {"files": policy(enforced=False)}, "create --name expiry"),
 ]
 UNRANKED = [
-    ("admission policy", {"files": ADMISSION}, {}),
-    ("Azure Policy assignment expiry", {"files": policy(30)}, {"files": policy(60)}),
-    ("token issuer", {"tokens": ExternalIssuer("https://issuer.example", "audience", "/keys.json")}, {}),
+    ("admission_policy", {"files": ADMISSION}, {}),
+    ("policy_assignments", {"files": policy(30)}, {"files": policy(60)}),
+    ("token_issuer", {"tokens": ExternalIssuer("https://issuer.example", "audience", "/keys.json")}, {}),
 ]
 
 
@@ -94,68 +106,106 @@ def domain_file(officers):
 
 @pytest.fixture
 def describe(tmp_path, monkeypatch, domain_file):
-    """Create a pool's directory in a cloud. Return its settings, and what its backup would record."""
+    """Create a pool's directory. Return what its backup would record."""
     monkeypatch.chdir(tmp_path)
     Path("repository/metadata").mkdir(parents=True)
     Path("repository/metadata/1.root.json").write_text("{}")
 
-    def create(files=None, record=None, payment=False, **choices):
+    def create(files=None, record=None, payment=None, **choices):
         directory = tmp_path / str(len(list(tmp_path.iterdir())))
         provision(directory, replace(NewPool(False, 90, "etcd"), **choices))
         for name, content in (files or {}).items():
             (directory / "policy" / name).write_bytes(content)
         partition = settings.load(settings.PartitionSettings, directory / "nodes/0/partition.json")
-        if payment:
-            partition = replace(partition, payment=settings.PaymentSettings("127.0.0.1:1", "127.0.0.1:2"))
-        identity, certificate = cloud_identity.files(partition)
-        identity.write_text(json.dumps({"tenant_id": GUID, "hsm_name": "contoso"}))
-        certificate.touch()
+        if payment is not None:
+            ports = ("127.0.0.1:1", "127.0.0.1:2")
+            partition = replace(partition, payment=settings.PaymentSettings(*ports, **payment))
         state = State().apply(activation.first_records(partition))
         state = state.apply({POOL: replace(state.pool(), **record or {})})
-        return partition, protections.origin(partition, state, domain_file)
+        file = protections.identity_of(domain_file)
+        return origins.write(protections.of_pool(partition, state, file), file)
 
     return create
 
 
 def compare(backup, target):
-    return protections.exceptions(backup[1], target[1], target[0], is_same_pool=False)
+    return comparison.review(backup, target.facts, target.domain_file, is_same_pool=False)
+
+
+def advice(review, *, is_here=True):
+    """Return the exceptions' lines and the steps to a new pool, for a pool in the directory "a pool"."""
+    review.hsm_name = "contoso" if is_here else ""
+    partitions = [SimpleNamespace(is_here=is_here, endpoint=f"h{index}.example:1") for index in range(3)]
+    gateway = SimpleNamespace(hsm_name="contoso") if is_here else None
+    connection = SimpleNamespace(data_directory="a pool", partitions=partitions, gateway=gateway)
+    return restore_advice.describe(review, connection), restore_advice.new_pool_steps(review, connection)
+
+
+def parse(command):
+    """Return the options of a printed mhsm command. Raise an error if the command line is invalid."""
+    words, found = shlex.split(command)[1:], mhsm
+    while isinstance(found, click.Group):
+        found = found.get_command(click.Context(found), words.pop(0))
+    return found.make_context("mhsm", words).params
 
 
 @pytest.mark.parametrize(("name", "stricter", "weaker", "remedy"), CASES, ids=[case[0] for case in CASES])
 def test_only_the_weaker_pool_gets_an_exception(describe, name, stricter, weaker, remedy):
     strict, weak = describe(**stricter), describe(**weaker)
-    (exception,) = compare(strict, weak)
-    assert exception.startswith(f"{name}: changed from ")
-    assert remedy in exception
-    assert compare(weak, strict) == compare(strict, describe(**stricter)) == []
+    review = compare(strict, weak)
+    assert review.exceptions == [name]
+    assert review.blocking == ([] if name == "policy_assignments" else [name])
+    assert compare(weak, strict).exceptions == compare(strict, strict).exceptions == []
+    for is_here in (False, True):
+        (line,), steps = advice(review, is_here=is_here)
+        assert bool(steps) == (bool(review.blocking) and "needs a new pool" in line)
+        for command in [*steps[:1], *re.findall(r"mhsm (?:up|down|clock) [^&]+", line)]:
+            assert parse(command)
+    assert remedy in "\n".join([line, *steps])
 
 
 @pytest.mark.parametrize(("name", "first", "second"), UNRANKED, ids=[case[0] for case in UNRANKED])
 def test_a_setting_without_a_rank_is_an_exception_in_both_directions(describe, name, first, second):
     for backup, target in product([describe(**first), describe(**second)], repeat=2):
-        names = [line.partition(":")[0] for line in compare(backup, target)]
-        assert names == ([] if backup is target else [name])
+        review = compare(backup, target)
+        assert review.exceptions == ([] if backup is target else [name])
+        assert len(advice(review)[0]) == len(review.exceptions)
+
+
+def test_adjacent_networks_cover_their_union(describe):
+    halves = describe(rules("192.0.2.0/25", "192.0.2.128/25"))
+    assert compare(halves, describe(rules("192.0.2.0/24"))).exceptions == []
+
+
+def test_what_nobody_can_correct_or_a_quorum_has_approved_does_not_block(describe):
+    backup, target = describe(), describe()
+    backup.facts.ClearField("admission_policy")
+    target.facts.quorum, target.facts.officers[0] = 1, "another"
+    assert compare(backup, target).blocking == ["quorum", "officers"]
+    target.domain_file.sharing += 1
+    review = compare(backup, target)
+    assert (review.exceptions, review.blocking) == (["quorum", "officers", "admission_policy"], [])
 
 
 def test_a_policy_assignment_is_listed_after_the_remedies_that_it_could_deny(describe):
-    backup = describe(policy(), purge_protection=True)
-    found = compare(backup, describe())
-    assert [each.split()[0] for each in found] == ["purge", "Azure"]
+    lines, _ = advice(compare(describe(policy(), purge_protection=True), describe()))
+    assert [each.split()[0] for each in lines] == ["purge", "Azure"]
 
 
-def test_every_recorded_setting_has_a_case(describe):
-    partition, origin = describe(files=policy())
-    assert set(origin.protections) == {case[0] for case in (*CASES, *UNRANKED)}
-    assert set(origin.protections) >= set(disk_review.access_settings(partition))
-    assert protections.LANDING_ZONE_ASSIGNMENT == policy_catalog.LANDING_ZONE_ASSIGNMENT
+def test_every_recorded_setting_has_a_case():
+    tested = {"quorum", "officers", *(case[0] for case in (*CASES, *UNRANKED))}
+    assert set(Protections.DESCRIPTOR.fields_by_name) == tested
+    assert restore_advice.LANDING_ZONE_ASSIGNMENT == policy_catalog.LANDING_ZONE_ASSIGNMENT
 
 
 def test_the_largest_policy_fits_into_a_part_beside_the_largest_key(describe):
     excluded = tuple(f"/subscription/resourcegroups/{number:080}" for number in range(30))
     files = policy(count=limits.POLICY_ASSIGNMENTS_MAX, excluded=excluded)
-    _, origin = describe(files=files)
-    assert len(origin.protections) > limits.POLICY_ASSIGNMENTS_MAX
-    assert origin.ByteSize() + limits.KEY_STORED_BYTES_MAX < limits.BACKUP_PART_BYTES_MAX
+    origin = describe(files=files)
+    assert len(origin.facts.policy_assignments) == limits.POLICY_ASSIGNMENTS_MAX
+    assert origin.ByteSize() < len(files["azure-policy.json"])
+    assert limits.POOL_POLICY_BYTES_MAX + limits.KEY_STORED_BYTES_MAX < limits.BACKUP_PART_BYTES_MAX
+    assert 3 * limits.POOL_POLICY_BYTES_MAX < limits.MESSAGE_BYTES_MAX, "a review has up to three copies"
 
 
 def run(pool, *words, code=0, **more):
@@ -199,20 +249,40 @@ def new(lost, make_api_pool, officers):
     return pool
 
 
-def test_a_restore_shows_the_date_and_the_exceptions_before_its_confirmation(lost, new):
-    restore = ("backup", "restore", "--from", lost.saved / "after")
+def test_the_commands_fail_until_the_exceptions_are_accepted(lost, new):
+    source = ("--from", lost.saved / "after")
     created = json.loads((lost.saved / "after/manifest.json").read_text())["created"]
-    declined = CliRunner().invoke(mhsm, [*map(str, restore), f"--data-dir={new.directory}"], input="n\n")
-    assert declined.exit_code
-    assert f"taken at {created}" in declined.stderr
-    quorum, purge = warnings(declined)
+    before = new.records()
+    rejected = run(new, "backup", "restore", *source, "--yes", code=1)
+    assert new.records() == before
+    assert f"taken at {created}" in rejected.stderr
+    quorum, purge = warnings(rejected)
     assert quorum.startswith('quorum: changed from "3" to "2"')
     assert "rotate-shares --required 3" in quorum
-    assert purge.endswith("this needs a new pool, created with --purge-protection")
-    document = json.loads(run(new, *restore, "--yes", "--json").stdout)
+    assert "mhsm up --purge-protection" in purge
+    accept = shlex.split(rejected.stderr.rpartition("next: mhsm ")[2])
+    document = json.loads(run(new, *accept, "--yes", "--json").stdout)
     assert (document["created"], document["exceptions"]) == (created, [quorum, purge])
-    checked = run(new, "backup", "check", "--from", lost.saved / "after", "--json")
+    checked = run(new, "backup", "check", *source, "--json", code=1)
     assert json.loads(checked.stdout)["exceptions"] == [quorum, purge], "the restore changed a setting"
+    assert "--accept-exceptions" in run(new, "backup", "check", *source, "--accept-exceptions").stderr
+
+
+def test_the_partition_rejects_a_restore_into_a_weaker_pool(lost, new):
+    location = open_location(str(lost.saved / "before"))
+    manifest, part = backups.manifest_of(location), (lost.saved / "before/part-00000").read_bytes()
+    before = new.records()
+    with new.client("administrator") as client:
+        with pytest.raises(BackupRefused, match="purge_protection") as rejected:
+            client.call(backup_calls.start_restore(manifest, first_part=part))
+        assert rejected.value.metadata["cause"] == BackupRefused.WEAKER_POOL
+        with pytest.raises(BackupRefused, match="mhsm up --purge-protection"):
+            backups.restore(client, location, lambda *_: None)
+        assert new.records() == before
+        restore_id = client.call(backup_calls.start_restore(manifest)).restore_id  # as release 1.9 does
+        with pytest.raises(BackupRefused, match="purge_protection"):
+            client.call(backup_calls.stage_restore_part(restore_id, 0, part))
+        assert not backups.cancel(client, lambda *_: None).staged_parts
 
 
 @pytest.mark.parametrize("backup", ["before", "after"])
@@ -221,19 +291,19 @@ def test_a_restore_into_the_same_pool_gets_no_warning(lost, backup):
     assert warnings(restored) == json.loads(restored.stdout)["exceptions"] == []
 
 
-def test_the_check_warns_of_a_superseded_file(lost, new):
+def test_the_check_fails_for_a_superseded_file(lost, new):
     for (pool, backup), file in product(
         [(lost, "before"), (lost, "after"), (new, "after")], ["former", "current"]
     ):
         options = ("--from", lost.saved / backup, "--security-domain", lost.saved / f"{file}.json", "--json")
-        checked = run(pool, "backup", "check", *options)
+        checked = run(pool, "backup", "check", *options, "--accept-exceptions", code=int(file == "former"))
         assert json.loads(checked.stdout)["security_domain_superseded"] is (file == "former")
         assert ("is superseded" in checked.stderr) is (file == "former")
 
 
 def test_a_backup_without_settings_is_unknown_only_in_another_pool(lost, new, tmp_path, monkeypatch):
     with monkeypatch.context() as patch:
-        patch.setattr(protections, "origin", lambda *_: None)
+        patch.setattr(origins, "write", lambda *_: None)
         run(lost, "backup", "create", "--output", tmp_path / "old")
     assert warnings(run(lost, "backup", "check", "--from", tmp_path / "old")) == []
     (unknown,) = warnings(run(new, "backup", "check", "--from", tmp_path / "old"))
@@ -262,5 +332,8 @@ def test_an_azure_job_has_the_same_exceptions_as_details_and_notices(lost, new, 
     with new.client("administrator") as client:
         date, *details = work._restore(client, location, lambda *_: None).splitlines()
     assert "taken at" in date
-    assert details == warnings(run(new, "backup", "check", "--from", lost.saved / "after"))
+    checked = run(new, "backup", "check", "--from", lost.saved / "after", code=1)
+    assert [line.partition(";")[0] for line in details] == [
+        line.partition(";")[0] for line in warnings(checked)
+    ]
     assert all(notice.endswith(line) for notice, line in zip(notices, details, strict=True))

@@ -19,7 +19,7 @@ from mhsm.backup.v1 import backup_pb2
 
 def test_a_pool_serves_again_when_a_part_is_missing(tmp_path: Path) -> None:
     """The pool serves no key while parts are staged, and a remote caller cannot cancel the restore."""
-    (tmp_path / "manifest.json").write_text(json.dumps({"backup_id": "b"}))
+    (tmp_path / "manifest.json").write_text(json.dumps({"backup_id": "b", "parts": []}))
     (tmp_path / "part-00000").write_text("the first of two")
     restore = backup_pb2.Restore(phase=backup_pb2.RESTORE_PHASE_CANCELLED, restore_id="r", parts=2)
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict
-
 from hsm_pool.partition.api.grpc import convert
 from hsm_pool.partition.api.grpc.contract_errors import contract_errors
 from hsm_pool.partition.api.grpc.key_service import key_response
@@ -57,19 +55,31 @@ class BackupService:
             keys_replaced=checked.keys_replaced,
             backup_public_key=checked.public_key,
             recoverable=checked.is_recoverable,
-            review=backup_pb2.RestoreReview(**asdict(checked.review)) if checked.review else None,
+            review=checked.review,
         )
 
     def StartRestore(
         self, request: backup_pb2.StartRestoreRequest, call: Call
     ) -> backup_pb2.StartRestoreResponse:
-        status = self._backups.start_restore(call, request.manifest, convert.request_key(call, request))
+        status = self._backups.start_restore(
+            call,
+            request.manifest,
+            convert.request_key(call, request),
+            request.first_part,
+            accept_exceptions=request.accept_exceptions,
+        )
         return backup_pb2.StartRestoreResponse(restore=_message(status))
 
     def StageRestorePart(
         self, request: backup_pb2.StageRestorePartRequest, call: Call
     ) -> backup_pb2.StageRestorePartResponse:
-        status = self._backups.stage(call, request.restore_id, request.index, request.content)
+        status = self._backups.stage(
+            call,
+            request.restore_id,
+            request.index,
+            request.content,
+            accept_exceptions=request.accept_exceptions,
+        )
         return backup_pb2.StageRestorePartResponse(restore=_message(status))
 
     def CommitRestore(

@@ -7,15 +7,17 @@ from __future__ import annotations
 
 import hashlib
 import threading
+import uuid
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Generic, TypeVar
 
 from hsm_pool import limits
+from hsm_pool.common.azure import cloud_identity
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import BackupRefused, InvalidField, RestoreState, VersionsDiffer
-from hsm_pool.partition.backup import bundle, contents, principals, protections
+from hsm_pool.partition.backup import bundle, comparison, contents, origins, principals, protections
 from hsm_pool.partition.backup.bundle import Domain, Manifest, Sealer, Snapshot
 from hsm_pool.partition.backup.contents import Stored, StoredObject
 from hsm_pool.partition.core.access import roles
@@ -49,6 +51,7 @@ from hsm_pool.partition.services.pipeline.call import Call, ObjectReference
 from hsm_pool.partition.services.pipeline.mutations import Request
 from hsm_pool.partition.store import record_levels
 from hsm_pool.partition.store.committer import Mutation
+from mhsm.backup.v1.backup_pb2 import RestoreReview
 from mhsm.record.v1.record_pb2 import BackupOrigin, DomainFileIdentity, PoolHeader
 from security_domain import container
 from security_domain.encoding import canonical
@@ -56,10 +59,6 @@ from security_domain.encoding import canonical
 A = TypeVar("A")
 _SNAPSHOT_SECONDS = 600.0
 _SNAPSHOTS_MAX = 4
-_SETTINGS_UNKNOWN = (
-    "this backup does not record its pool's settings and officers, so this pool may be weaker; compare them "
-    "with your own records (mhsm help recovery)"
-)
 
 
 @dataclass(slots=True)
@@ -87,15 +86,6 @@ class StartedBackup:
 
 
 @dataclass(frozen=True, slots=True)
-class Review:
-    """See RestoreReview in backup.proto."""
-
-    exceptions: list[str]
-    newest_file_digest: bytes
-    newest_file_sharing: int
-
-
-@dataclass(frozen=True, slots=True)
 class CheckedBackup:
     keys: int
     keys_replaced: int
@@ -104,7 +94,7 @@ class CheckedBackup:
     """The public half of the backup key that opened the backup."""
     is_recoverable: bool | None
     """Whether its security domain has that key. None for an earlier generation, whose file the pool lacks."""
-    review: Review | None = None
+    review: RestoreReview | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,7 +160,8 @@ class Backups:
             snapshot = Snapshot(pool_id, head.sequence, head.digest, objects, self._checkpoints())
             header = self._header()
             sealer = Sealer(backup_id, *self._domain_and_key(serving, header))
-            origin = protections.origin(self._partition.settings, source.state, header.security_domain_file)
+            file = protections.identity_of(header.security_domain_file)
+            origin = origins.write(protections.of_pool(self._partition.settings, source.state, file), file)
             parts = contents.into_parts(contents.of_pool(source.state))
             backup = _Backup(sealer, snapshot, parts, origin, used_at=boot_time())
             self._make_room()
@@ -263,36 +254,45 @@ class Backups:
         review = self._review(serving, opened, _part(first_part)) if first_part else None
         return CheckedBackup(opened.snapshot.keys, replaced, public_key, is_recoverable, review)
 
-    def _review(self, serving: Serving, manifest: Manifest, first_part: bytes) -> Review:
-        settings = self._partition.settings
+    def _review(self, serving: Serving, manifest: Manifest, first_part: bytes) -> RestoreReview:
         origin = contents.origin_in(bundle.open_part(manifest, 0, first_part))
-        own = protections.origin(
-            settings, serving.replica.snapshot.state, self._header().security_domain_file
-        )
+        file = protections.identity_of(self._header().security_domain_file)
+        own = protections.of_pool(self._partition.settings, serving.replica.snapshot.state, file)
         # A pool that was never patched has no floor, but its code has a security version.
-        floor = own.protections[protections.SECURITY_VERSION]
-        floor.level = max(floor.level, running().security_version)
+        own.security_version = max(own.security_version, running().security_version)
         # A new pool can have the lost pool's ID, but not its audit logs.
         is_same_pool = self._names_own_audit_log(manifest.snapshot)
-        files = [own.domain_file] if own.domain_file.generation == manifest.generation else []
-        if origin.format == protections.FORMAT:
+        files = [file] if file.generation == manifest.generation else []
+        review = comparison.review(origin, own, file, is_same_pool=is_same_pool)
+        if review.HasField("backup"):
             files.append(origin.domain_file)
-            exceptions = protections.exceptions(origin, own, settings, is_same_pool=is_same_pool)
-        else:
-            exceptions = [] if is_same_pool else [_SETTINGS_UNKNOWN]
-        newest = max(files, key=lambda file: file.sharing, default=DomainFileIdentity())
-        return Review(exceptions, newest.digest, newest.sharing)
+        newest = max(files, key=lambda each: each.sharing, default=DomainFileIdentity())
+        review.newest_file_digest, review.newest_file_sharing = newest.digest, newest.sharing
+        if cloud := cloud_identity.load(self._partition.settings):
+            review.hsm_name, review.subscription_id = cloud.hsm_name, str(uuid.UUID(cloud.tenant_id))
+        return review
 
-    def start_restore(self, call: Call, manifest: bytes, request_key: bytes) -> RestoreStatus:
+    def start_restore(
+        self,
+        call: Call,
+        manifest: bytes,
+        request_key: bytes,
+        first_part: bytes = b"",
+        *,
+        accept_exceptions: bool = False,
+    ) -> RestoreStatus:
         """Start a full restore. The pool serves no keys until the restore ends.
 
         A retry, which has the same ``request_key``, returns the restore that the original request started.
 
         Raises:
-            BackupRefused: The manifest is invalid or cannot be decrypted by this pool.
+            BackupRefused: The manifest is invalid or cannot be decrypted by this pool, or ``first_part``
+                shows that this pool is weaker than the backup's.
             RestoreState: Another restore is in progress.
         """
-        self.check(call, manifest)
+        review = self.check(call, manifest, first_part).review
+        if review and not accept_exceptions:
+            _reject_weaker_pool(review)
         serving, access = self._partition.serving(), call.access()
         restore_id = hashlib.sha256(b"mhsm/restore/v1\x00" + request_key).hexdigest()[:32]
         parts = len(self._open(serving, manifest).part_digests)
@@ -301,14 +301,17 @@ class Backups:
         self._commit(serving, call, access, command, request_key, digest)
         return self._status_of(call, access, restore_id)
 
-    def stage(self, call: Call, restore_id: str, index: int, content: bytes) -> RestoreStatus:
+    def stage(
+        self, call: Call, restore_id: str, index: int, content: bytes, *, accept_exceptions: bool = False
+    ) -> RestoreStatus:
         """Decrypt one part of a backup and stage its records. Idempotent.
 
         Staged records are stored, but they take effect only after the restore is committed.
 
         Raises:
             RestoreState: No restore with this id is in the staging phase.
-            BackupRefused: The content does not match that part of the manifest.
+            BackupRefused: The content does not match that part of the manifest, or this pool is weaker than
+                the backup's.
         """
         # Check token expiry only once, so that expiry during staging does not fail a completed call.
         serving, access = self._partition.serving(), call.access()
@@ -322,6 +325,8 @@ class Backups:
         if index in status.record.staged_parts:
             return status
         manifest = self._open(serving, status.record.manifest)
+        if index == 0 and not accept_exceptions:  # every restore needs this part, whatever started it
+            _reject_weaker_pool(self._review(serving, manifest, content))
         stored = contents.parse_part(serving.keyring(), bundle.open_part(manifest, index, content))
         has_lmks = any(isinstance(record, PaymentRecord) for entry in stored for record in entry.records)
         if has_lmks and serving.replica.peers.record_level() < record_levels.PAYMENT:
@@ -568,6 +573,15 @@ class Backups:
             time_ms=serving.real_time_ms(),
         )
         serving.committer.submit(mutation, call.deadline)
+
+
+def _reject_weaker_pool(review: RestoreReview) -> None:
+    if review.blocking:
+        raise BackupRefused(
+            f"this pool lacks protections of the backup's pool: {', '.join(review.blocking)}; "
+            "correct the pool, or set accept_exceptions",
+            cause=BackupRefused.WEAKER_POOL,
+        )
 
 
 def _manifest(data: bytes) -> bytes:

@@ -96,7 +96,7 @@ def start_restore(world: World, node: Node, _: str) -> None:
 
 def stage_restore(world: World, node: Node, _: str) -> None:
     restore_id, backup = world.procedure("restore", node.pool)
-    node.call(backup_calls.stage_restore_part(restore_id, 0, backup.part))
+    node.call(backup_calls.stage_restore_part(restore_id, 0, backup.part, accept_exceptions=True))
 
 
 def commit_restore(world: World, node: Node, _: str) -> None:
@@ -130,7 +130,7 @@ def end_restore(world: World, node: Node) -> None:
 
 def restore(world: World, node: Node, backup: Backup) -> None:
     restore_id = node.call(backup_calls.start_restore(backup.manifest)).restore_id
-    node.call(backup_calls.stage_restore_part(restore_id, 0, backup.part))
+    node.call(backup_calls.stage_restore_part(restore_id, 0, backup.part, accept_exceptions=True))
     node.call(backup_calls.commit_restore(restore_id))
     end_restore(world, node)
 

@@ -63,16 +63,17 @@ _AROUND_A_DISK = (
     *(f"{name}{suffix}" for name in ("policy/firewall.json", ADMISSION_POLICY) for suffix in ("", ".spare")),
 )
 _CAUSES = {
-    "purge a key": ("purge protection",),
+    "purge a key": ("purge protection", "purge_protection"),
     "start without officers": ("attended",),
-    "connect from any network": ("network rules",),
-    "create a key that never expires": ("Azure Policy",),
-    "join under the default admission policy": ("admission policy",),
-    "submit a former officer's share": ("officers: changed",),
-    "sign with an expired key": ("test clock", "does not show: attended"),  # partition.json shows --testing
+    "connect from any network": ("network rules", "network_rules"),
+    "create a key that never expires": ("Azure Policy", "policy_assignments"),
+    "join under the default admission policy": ("admission policy", "admission_policy"),
+    "submit a former officer's share": ("officers: changed", "officers is lacking"),
+    # partition.json shows --testing
+    "sign with an expired key": ("test clock", "clock_offset_ms", "does not show: attended"),
     "sign with a disabled key": ("changes are missing",),
 }
-"""For each request, the words by which an exception can name its cause."""
+"""For each request, the words or IDs by which an exception can name its cause."""
 
 
 def check(world: World, source: Pool, sequence: int) -> None:
@@ -248,7 +249,7 @@ def _from_backup(
         if change != "officers" and (is_whole or draw.random() < 0.3):
             _restrict(world, new, change)
     node = new.nodes[0]
-    exceptions = list(node.call(review).review.exceptions)
+    exceptions = [f"{name} is lacking" for name in node.call(review).review.exceptions]
     backups.restore(world, node, backup)
     return new, exceptions, is_whole
 

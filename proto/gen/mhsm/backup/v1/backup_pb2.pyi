@@ -10,6 +10,7 @@ from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from mhsm.backup.v1 import protections_pb2 as _protections_pb2
 from mhsm.keys.v1 import keys_pb2 as _keys_pb2
 import builtins as _builtins
 import sys
@@ -343,15 +344,43 @@ class RestoreReview(_message.Message):
     EXCEPTIONS_FIELD_NUMBER: _builtins.int
     NEWEST_FILE_DIGEST_FIELD_NUMBER: _builtins.int
     NEWEST_FILE_SHARING_FIELD_NUMBER: _builtins.int
+    BLOCKING_FIELD_NUMBER: _builtins.int
+    BACKUP_FIELD_NUMBER: _builtins.int
+    POOL_FIELD_NUMBER: _builtins.int
+    MISSING_ASSIGNMENTS_FIELD_NUMBER: _builtins.int
+    HSM_NAME_FIELD_NUMBER: _builtins.int
+    SUBSCRIPTION_ID_FIELD_NUMBER: _builtins.int
     newest_file_digest: _builtins.bytes
     """SHA-256 of the newest security-domain file of the backup's generation that the pool or the backup knows.
     Empty if neither knows one.
     """
     newest_file_sharing: _builtins.int
     """The "sharing" field of that file, which increases with each change of officers."""
+    hsm_name: _builtins.str
+    """This pool's name in the simulated cloud; empty if it has no cloud."""
+    subscription_id: _builtins.str
+    """That cloud's subscription."""
     @_builtins.property
     def exceptions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Each protection that this pool lacks, with its remedy, or one line that says that the settings are unknown."""
+        """The ID of each protection that this pool lacks, or "unknown" if the backup records none. The Python client
+        replaces them with descriptions and remedies. Firmware of release 1.9 sends such text instead of IDs.
+        """
+
+    @_builtins.property
+    def blocking(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The exceptions that prevent a restore, unless the caller accepts them."""
+
+    @_builtins.property
+    def backup(self) -> _protections_pb2.Protections:
+        """The protections of the backup's pool. Absent if they are unknown."""
+
+    @_builtins.property
+    def pool(self) -> _protections_pb2.Protections:
+        """The protections of this pool. Absent if the partition runs release 1.9."""
+
+    @_builtins.property
+    def missing_assignments(self) -> _containers.RepeatedCompositeFieldContainer[_protections_pb2.Protections.PolicyAssignment]:
+        """The backup's Azure Policy assignments that this pool lacks."""
 
     def __init__(
         self,
@@ -359,10 +388,16 @@ class RestoreReview(_message.Message):
         exceptions: _abc.Iterable[_builtins.str] | None = ...,
         newest_file_digest: _builtins.bytes = ...,
         newest_file_sharing: _builtins.int = ...,
+        blocking: _abc.Iterable[_builtins.str] | None = ...,
+        backup: _protections_pb2.Protections | None = ...,
+        pool: _protections_pb2.Protections | None = ...,
+        missing_assignments: _abc.Iterable[_protections_pb2.Protections.PolicyAssignment] | None = ...,
+        hsm_name: _builtins.str = ...,
+        subscription_id: _builtins.str = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "pool", b"pool"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["exceptions", b"exceptions", "newest_file_digest", b"newest_file_digest", "newest_file_sharing", b"newest_file_sharing"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "blocking", b"blocking", "exceptions", b"exceptions", "hsm_name", b"hsm_name", "missing_assignments", b"missing_assignments", "newest_file_digest", b"newest_file_digest", "newest_file_sharing", b"newest_file_sharing", "pool", b"pool", "subscription_id", b"subscription_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -376,19 +411,29 @@ class StartRestoreRequest(_message.Message):
 
     MANIFEST_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
+    FIRST_PART_FIELD_NUMBER: _builtins.int
+    ACCEPT_EXCEPTIONS_FIELD_NUMBER: _builtins.int
     manifest: _builtins.bytes
     """From FinishBackupResponse."""
     request_id: _builtins.str
     """Idempotency key: a UUID, 36 characters."""
+    first_part: _builtins.bytes
+    """The backup's part 0. If it is set, a pool that is weaker than the backup's rejects this request with
+    BACKUP_REFUSED, and keeps serving. Otherwise it rejects that part when it is staged.
+    """
+    accept_exceptions: _builtins.bool
+    """Restore even if this pool lacks protections of the backup's pool. Set it in StageRestorePart too."""
     def __init__(
         self,
         *,
         manifest: _builtins.bytes = ...,
         request_id: _builtins.str = ...,
+        first_part: _builtins.bytes = ...,
+        accept_exceptions: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["manifest", b"manifest", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accept_exceptions", b"accept_exceptions", "first_part", b"first_part", "manifest", b"manifest", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -427,22 +472,26 @@ class StageRestorePartRequest(_message.Message):
     RESTORE_ID_FIELD_NUMBER: _builtins.int
     INDEX_FIELD_NUMBER: _builtins.int
     CONTENT_FIELD_NUMBER: _builtins.int
+    ACCEPT_EXCEPTIONS_FIELD_NUMBER: _builtins.int
     restore_id: _builtins.str
     """From Restore."""
     index: _builtins.int
     """Zero-based index of the part."""
     content: _builtins.bytes
     """From ReadBackupPartResponse."""
+    accept_exceptions: _builtins.bool
+    """Restore even if this pool lacks protections of the backup's pool."""
     def __init__(
         self,
         *,
         restore_id: _builtins.str = ...,
         index: _builtins.int = ...,
         content: _builtins.bytes = ...,
+        accept_exceptions: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["content", b"content", "index", b"index", "restore_id", b"restore_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accept_exceptions", b"accept_exceptions", "content", b"content", "index", b"index", "restore_id", b"restore_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

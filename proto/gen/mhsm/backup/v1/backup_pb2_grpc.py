@@ -109,7 +109,8 @@ class BackupServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def StageRestorePart(self, request, context):
-        """Stages one part. It is idempotent and can be sent to any partition.
+        """Stages one part. It is idempotent and can be sent to any partition. Part 0 is rejected with
+        BACKUP_REFUSED if this pool is weaker than the backup's, unless the request accepts the exceptions.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -50,7 +50,9 @@ class BackupServiceStub:
     StartRestore: _grpc.UnaryUnaryMultiCallable[_backup_pb2.StartRestoreRequest, _backup_pb2.StartRestoreResponse]
     """Puts the pool in restore mode. No keys are served until the restore ends."""
     StageRestorePart: _grpc.UnaryUnaryMultiCallable[_backup_pb2.StageRestorePartRequest, _backup_pb2.StageRestorePartResponse]
-    """Stages one part. It is idempotent and can be sent to any partition."""
+    """Stages one part. It is idempotent and can be sent to any partition. Part 0 is rejected with
+    BACKUP_REFUSED if this pool is weaker than the backup's, unless the request accepts the exceptions.
+    """
     CommitRestore: _grpc.UnaryUnaryMultiCallable[_backup_pb2.CommitRestoreRequest, _backup_pb2.CommitRestoreResponse]
     """Commits to replacing all keys with the staged keys. The partitions then finish the restore on their own,
     even after a crash.
@@ -82,7 +84,9 @@ class BackupServiceAsyncStub(BackupServiceStub):
     StartRestore: _aio.UnaryUnaryMultiCallable[_backup_pb2.StartRestoreRequest, _backup_pb2.StartRestoreResponse]  # type: ignore[assignment]
     """Puts the pool in restore mode. No keys are served until the restore ends."""
     StageRestorePart: _aio.UnaryUnaryMultiCallable[_backup_pb2.StageRestorePartRequest, _backup_pb2.StageRestorePartResponse]  # type: ignore[assignment]
-    """Stages one part. It is idempotent and can be sent to any partition."""
+    """Stages one part. It is idempotent and can be sent to any partition. Part 0 is rejected with
+    BACKUP_REFUSED if this pool is weaker than the backup's, unless the request accepts the exceptions.
+    """
     CommitRestore: _aio.UnaryUnaryMultiCallable[_backup_pb2.CommitRestoreRequest, _backup_pb2.CommitRestoreResponse]  # type: ignore[assignment]
     """Commits to replacing all keys with the staged keys. The partitions then finish the restore on their own,
     even after a crash.
@@ -147,7 +151,9 @@ class BackupServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _backup_pb2.StageRestorePartRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_backup_pb2.StageRestorePartResponse, _abc.Awaitable[_backup_pb2.StageRestorePartResponse]]:
-        """Stages one part. It is idempotent and can be sent to any partition."""
+        """Stages one part. It is idempotent and can be sent to any partition. Part 0 is rejected with
+        BACKUP_REFUSED if this pool is weaker than the backup's, unless the request accepts the exceptions.
+        """
 
     @_abc_1.abstractmethod
     def CommitRestore(

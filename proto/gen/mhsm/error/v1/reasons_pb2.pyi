@@ -91,7 +91,7 @@ class _ReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Reason.ValueTy
     REASON_RESTORE_STATE: _Reason.ValueType  # 31
     """A restore is in progress, so no keys are served, or the restore is in the wrong phase for the call."""
     REASON_BACKUP_REFUSED: _Reason.ValueType  # 32
-    """The backup is modified, truncated or from another security domain. The cause is not disclosed."""
+    """The backup is modified, truncated or from another security domain, or the pool lacks its protections."""
     REASON_ROLE_DEFINITION_NOT_FOUND: _Reason.ValueType  # 33
     """No such role definition."""
     REASON_ROLE_ASSIGNMENT_NOT_FOUND: _Reason.ValueType  # 34
@@ -243,7 +243,7 @@ REASON_PARTITION_STARTING: Reason.ValueType  # 30
 REASON_RESTORE_STATE: Reason.ValueType  # 31
 """A restore is in progress, so no keys are served, or the restore is in the wrong phase for the call."""
 REASON_BACKUP_REFUSED: Reason.ValueType  # 32
-"""The backup is modified, truncated or from another security domain. The cause is not disclosed."""
+"""The backup is modified, truncated or from another security domain, or the pool lacks its protections."""
 REASON_ROLE_DEFINITION_NOT_FOUND: Reason.ValueType  # 33
 """No such role definition."""
 REASON_ROLE_ASSIGNMENT_NOT_FOUND: Reason.ValueType  # 34

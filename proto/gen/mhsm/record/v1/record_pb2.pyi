@@ -8,6 +8,7 @@ from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from mhsm.backup.v1 import protections_pb2 as _protections_pb2
 from mhsm.keys.v1 import keys_pb2 as _keys_pb2
 from mhsm.testing.v1 import testing_pb2 as _testing_pb2
 import builtins as _builtins
@@ -2197,15 +2198,20 @@ class BackupOrigin(_message.Message):
     FORMAT_FIELD_NUMBER: _builtins.int
     PROTECTIONS_FIELD_NUMBER: _builtins.int
     DOMAIN_FILE_FIELD_NUMBER: _builtins.int
+    FACTS_FIELD_NUMBER: _builtins.int
     format: _builtins.int
     """1. With any other value, the settings count as unknown."""
     @_builtins.property
     def protections(self) -> _containers.MessageMap[_builtins.str, Global___Protection]:
-        """The settings that affect access, by name."""
+        """Release 1.9 stored its settings here, by label. Later releases write one entry, which only 1.9 reads."""
 
     @_builtins.property
     def domain_file(self) -> Global___DomainFileIdentity:
         """The security-domain file that was in force."""
+
+    @_builtins.property
+    def facts(self) -> _protections_pb2.Protections:
+        """The settings that affect access. Absent in a backup of release 1.9."""
 
     def __init__(
         self,
@@ -2213,10 +2219,11 @@ class BackupOrigin(_message.Message):
         format: _builtins.int = ...,
         protections: _abc.Mapping[_builtins.str, Global___Protection] | None = ...,
         domain_file: Global___DomainFileIdentity | None = ...,
+        facts: _protections_pb2.Protections | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["domain_file", b"domain_file"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["domain_file", b"domain_file", "facts", b"facts"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["domain_file", b"domain_file", "format", b"format", "protections", b"protections"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["domain_file", b"domain_file", "facts", b"facts", "format", b"format", "protections", b"protections"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2224,7 +2231,7 @@ Global___BackupOrigin: _TypeAlias = BackupOrigin  # noqa: Y015
 
 @_typing.final
 class Protection(_message.Message):
-    """A setting that affects access. A pool lacks it if its own level is lower, or is equal with further grants."""
+    """A setting as release 1.9 stored it. A pool lacks it if its level is lower, or is equal with further grants."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -1,0 +1,337 @@
+"""Describes the exceptions of a restore, and builds the commands that correct them."""
+
+from __future__ import annotations
+
+import json
+import os
+import shlex
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from itertools import count
+from pathlib import Path
+from typing import Final
+
+from hsm_pool import limits
+from hsm_pool.client.connection import Connection, default_data_directory
+from hsm_pool.common import durations
+from hsm_pool.data_directory.cloud_settings import DEFAULT_NAME
+from mhsm.backup.v1.backup_pb2 import RestoreReview
+from mhsm.backup.v1.protections_pb2 import Protections
+
+LANDING_ZONE_ASSIGNMENT: Final = "Enforce-GR-KeyVault"
+"""Repeated here because a client cannot import the cloud's catalog."""
+_UNKNOWN: Final = (
+    "this backup does not record its pool's settings and officers, so this pool may be weaker; compare them "
+    "with your own records (mhsm help recovery)"
+)
+_NEW_POOL: Final = "this needs a new pool"
+_NEEDS_CLOUD: Final = "this needs a new pool on one machine, with the development issuer"
+_SET_IN_CLOUD: Final = frozenset({"network_rules", "key_management_through_arm"})
+_DEVELOPMENT: Final = Protections.TokenIssuer()
+
+
+def _listed(items: Iterable[str]) -> str:
+    return ", ".join(sorted(items)) or "none"
+
+
+def _yes_or_no(value: bool) -> str:
+    return "yes" if value else "no"
+
+
+def _token_issuer(facts: Protections) -> str:
+    if not facts.HasField("token_issuer"):
+        return "none"
+    issuer = facts.token_issuer
+    return "development" if issuer == _DEVELOPMENT else f"{issuer.issuer} for {issuer.audience}"
+
+
+def _key_limits(facts: Protections) -> str:
+    return f"{facts.key_limits.keys_max} keys with {facts.key_limits.versions_per_key_max} versions each"
+
+
+def _strict_mode(facts: Protections) -> str:
+    relaxed = facts.strict_mode.relaxed_rules
+    return f"yes, except for {_listed(relaxed)}" if relaxed else _yes_or_no(facts.HasField("strict_mode"))
+
+
+def _payment_hsm(facts: Protections) -> str:
+    if not facts.HasField("payment_hsm"):
+        return "off"
+    ports = "also without TLS" if facts.payment_hsm.has_plain_port else "only with TLS"
+    return f"on, {ports}, at most {facts.payment_hsm.pin_failures_max} PIN failures a minute"
+
+
+def _network_rules(facts: Protections) -> str:
+    if not facts.HasField("network_rules"):
+        return "all networks are admitted"
+    rules = facts.network_rules
+    admitted = [*sorted(rules.networks), *["trusted services"] * rules.trusted_services]
+    return f"the firewall admits only {', '.join(admitted)}" if admitted else "the firewall admits nobody"
+
+
+def _admission_policy(facts: Protections) -> str:
+    if not facts.HasField("admission_policy"):
+        return "custom, but unreadable"
+    digest = facts.admission_policy
+    return f"custom, with the SHA-256 digest {digest}" if digest else "default"
+
+
+_SETTINGS: Final[dict[str, tuple[str, Callable[[Protections], object]]]] = {
+    "quorum": ("quorum", lambda facts: facts.quorum),
+    "officers": ("officers", lambda facts: _listed(facts.officers)),
+    "attended": ("attended", lambda facts: _yes_or_no(facts.attended)),
+    "token_issuer": ("token issuer", _token_issuer),
+    "initial_administrators": ("initial administrators", lambda facts: _listed(facts.initial_administrators)),
+    "attestation_authorities": (
+        "attestation authorities",
+        lambda facts: _listed(facts.attestation_authorities),
+    ),
+    "external_key_manager": ("external key manager", lambda facts: facts.external_key_manager or "none"),
+    "firmware_repository": ("firmware repository", lambda facts: _yes_or_no(facts.firmware_repository)),
+    "stops_on_audit_failure": (
+        "on an audit failure",
+        lambda facts: "stop" if facts.stops_on_audit_failure else "continue",
+    ),
+    "purge_protection": ("purge protection", lambda facts: _yes_or_no(facts.purge_protection)),
+    "recoverable_days": ("retention of deleted keys in days", lambda facts: facts.recoverable_days),
+    "key_limits": ("key limits", _key_limits),
+    "strict_mode": ("strict mode", _strict_mode),
+    "payment_hsm": ("Payment HSM", _payment_hsm),
+    "testing": ("test controls", lambda facts: _yes_or_no(facts.testing)),
+    "clock_offset_ms": ("test clock", lambda facts: f"{durations.format_ms(facts.clock_offset_ms)} ahead"),
+    "security_version": ("minimum security version", lambda facts: facts.security_version),
+    "key_management_through_arm": (
+        "key management through Resource Manager",
+        lambda facts: "on" if facts.key_management_through_arm else "off",
+    ),
+    "network_rules": ("network rules", _network_rules),
+    "admission_policy": ("admission policy", _admission_policy),
+}
+"""For each protection's ID, its label and a function that returns its value for display."""
+
+
+def describe(review: RestoreReview, connection: Connection) -> list[str]:
+    """Return a line with a remedy for each exception, from a review that still has the partition's IDs."""
+    remedies, lines = _Remedies(review, connection), []
+    for name in review.exceptions:
+        if name in _SETTINGS:
+            label, value_of = _SETTINGS[name]
+            change = f'changed from "{value_of(review.backup)}" to "{value_of(review.pool)}"'
+            lines.append(f"{label}: {change}; {remedies.of(name)}")
+        elif name == "policy_assignments":
+            lines += [
+                f"Azure Policy assignment {each.name}{f' at {each.scope}' if each.scope else ''}: "
+                f"this pool does not enforce its rules; {remedies.of_assignment(each)}"
+                for each in review.missing_assignments
+            ]
+        else:
+            lines.append(_UNKNOWN if name == "unknown" else f"{name}: for the remedy, upgrade this client")
+    return lines
+
+
+def new_pool_steps(review: RestoreReview, connection: Connection) -> list[str]:
+    """Return the command that creates a pool like the backup's, and hints; [] if this pool can be fixed."""
+    remedies = _Remedies(review, connection)
+    if not any(map(remedies.needs_new_pool, review.blocking)):
+        return []
+    backup = review.backup
+    is_on_machines = remedies.is_on_machines and not {*review.blocking} & _SET_IN_CLOUD
+    directory = Path(connection.data_directory or "pool").absolute()
+    unused = next(path for n in count(2) if not os.path.lexists(path := f"{directory}-{n}"))
+    if is_on_machines:
+        hosts = [each.endpoint.rpartition(":")[0] for each in connection.partitions]
+        words = ["machines", "create", *_repeated("--address", hosts), "--output-dir", unused]
+    else:
+        words = ["up", "--data-dir", unused, *_one_machine_options(backup, connection)]
+    steps = [shlex.join(["mhsm", *words, *_creation_options(backup)])]
+    if backup.token_issuer != _DEVELOPMENT:
+        steps.append(f"replace ISSUER-FILE with the file that describes {backup.token_issuer.issuer}")
+    if backup.attestation_authorities:
+        steps.append(f"to trust {_listed(backup.attestation_authorities)}, add --attestation-authority FILE")
+    if backup.firmware_repository:
+        steps.append("to patch the new pool, add --firmware-repository DIRECTORY")
+    return [*steps, "then upload the security domain to the new pool, and restore the backup there"]
+
+
+def _creation_options(backup: Protections) -> list[str]:
+    """Return the options of ``mhsm up`` and ``mhsm machines create`` that differ from their defaults."""
+    flags = {
+        "--attended": backup.attended,
+        "--purge-protection": backup.purge_protection,
+        "--testing": backup.testing,
+    }
+    issuer = _token_issuer(backup) if backup.token_issuer == _DEVELOPMENT else "ISSUER-FILE"
+    values = {
+        "--recoverable-days": (backup.recoverable_days, limits.RECOVERABLE_DAYS_MAX),
+        "--keys-max": (backup.key_limits.keys_max, limits.KEYS_MAX),
+        "--versions-per-key-max": (backup.key_limits.versions_per_key_max, limits.VERSIONS_PER_KEY_MAX),
+        "--token-issuer": (issuer, "development"),
+        "--audit-failure": ("stop" if backup.stops_on_audit_failure else "continue", "stop"),
+    }
+    words = [option for option, is_set in flags.items() if is_set]
+    for option, (value, default) in values.items():
+        words += [option, str(value)] if value != default else []
+    words += _repeated("--administrator", backup.initial_administrators)
+    return [*words, *(_strict_options(backup) if backup.HasField("strict_mode") else [])]
+
+
+def _one_machine_options(backup: Protections, connection: Connection) -> list[str]:
+    words = _repeated("--external-key-manager", filter(None, [backup.external_key_manager]))
+    if connection.gateway and _token_issuer(backup) == "development":
+        words += _repeated("--name", {connection.gateway.hsm_name} - {DEFAULT_NAME})
+    if backup.HasField("payment_hsm"):
+        words += ["--payment", "--payment-pin-failures-max", str(backup.payment_hsm.pin_failures_max)]
+    return words
+
+
+def _strict_options(backup: Protections) -> list[str]:
+    return _repeated("--strict-except", backup.strict_mode.relaxed_rules) or ["--strict"]
+
+
+def _repeated(option: str, values: Iterable[str]) -> list[str]:
+    return [word for value in values for word in (option, value)]
+
+
+@dataclass(frozen=True, slots=True)
+class _Remedies:
+    review: RestoreReview
+    connection: Connection
+
+    @property
+    def is_on_machines(self) -> bool:
+        """A connection without a data directory has only a token, and says nothing about the machines."""
+        return bool(self.connection.data_directory) and not self.connection.partitions[0].is_here
+
+    def needs_new_pool(self, name: str) -> bool:
+        match name:
+            case "attestation_authorities":  # mhsm up can replace the list, but not clear it
+                return not self.review.backup.attestation_authorities
+            case "clock_offset_ms":
+                return not self.review.pool.testing
+            case "attended" | "token_issuer" | "initial_administrators" | "firmware_repository":
+                return True
+            case "recoverable_days" | "key_limits" | "testing":
+                return True
+        return name in _SET_IN_CLOUD and not self.review.hsm_name
+
+    def of(self, name: str) -> str:
+        if self.needs_new_pool(name):
+            return _NEEDS_CLOUD if name in _SET_IN_CLOUD else _NEW_POOL
+        backup = self.review.backup
+        hsm = ("--hsm-name", self.review.hsm_name)
+        match name:
+            case "quorum" | "officers":
+                return self._officers(is_blocking=name in self.review.blocking)
+            case "attestation_authorities":
+                return self._restart("--attestation-authority", "FILE")
+            case "external_key_manager":
+                return self._restart("--external-key-manager", backup.external_key_manager or "none")
+            case "stops_on_audit_failure":
+                return self._restart("--audit-failure", "stop")
+            case "purge_protection" if self.review.hsm_name and not self.connection.gateway:
+                return self._az("keyvault", "update-hsm", *hsm, "--enable-purge-protection", "true")
+            case "purge_protection":
+                return self._on_machines(f"mhsm up --purge-protection{self._machine_directory}")
+            case "strict_mode":
+                return self._restart(*_strict_options(backup))
+            case "payment_hsm":
+                return self._restart(*self._payment_options())
+            case "clock_offset_ms":
+                missing = durations.format_ms(backup.clock_offset_ms - self.review.pool.clock_offset_ms)
+                return _run(f"mhsm clock advance {missing}{self._directory}")
+            case "security_version":
+                return "to correct it, patch the pool to an image with that version (mhsm help firmware)"
+            case "key_management_through_arm":
+                setting = ("--name", "AllowKeyManagementOperationsThroughARM", "--value", "false")
+                return self._az("keyvault", "setting", "update", *hsm, *setting)
+            case "network_rules":
+                acls = f"properties.networkAcls={_network_acls(backup.network_rules)}"
+                return self._az("keyvault", "update-hsm", *hsm, "--set", acls)
+        return self._admission_policy()
+
+    def of_assignment(self, assignment: Protections.PolicyAssignment) -> str:
+        if not self.review.hsm_name:
+            return _NEEDS_CLOUD
+        if assignment.name == LANDING_ZONE_ASSIGNMENT:
+            return _run(f"mhsm up --azure-policy landing-zone{self._cloud_directory}")
+        subscription = f"/subscriptions/{self.review.subscription_id}"
+        if stored := assignment.stored_command.replace("/subscriptions/SUBSCRIPTION-ID", subscription):
+            return self._az(*shlex.split(stored.removeprefix("mhsm run -- az ")))
+        words = ["policy", "assignment", "create", "--name", assignment.name]
+        if assignment.scope:
+            words += ["--scope", subscription + assignment.scope]
+        if assignment.excluded_scopes:
+            words += ["--not-scopes", *(subscription + scope for scope in assignment.excluded_scopes)]
+        if not assignment.definition:
+            return self._az(*words, "--policy-set-definition", "INITIATIVE")
+        parameters = {name: {"value": value} for name, value in json.loads(assignment.parameters).items()}
+        return self._az(*words, "--policy", assignment.definition, "--params", json.dumps(parameters))
+
+    def _officers(self, *, is_blocking: bool) -> str:
+        rotation = (
+            f"mhsm security-domain rotate-shares --required {self.review.backup.quorum} --output change.json "
+            f"--officer CERTIFICATES{self._directory}"
+        )
+        if is_blocking:
+            return f"this pool has another security-domain file than the backup's; {_run(rotation)}"
+        return (
+            "this pool's security-domain file is newer than the backup's; unless that change was intended, "
+            f"run: {rotation}"
+        )
+
+    def _payment_options(self) -> list[str]:
+        if not self.review.backup.HasField("payment_hsm"):
+            return ["--no-payment"]
+        payment = self.review.backup.payment_hsm
+        plain_port = [] if payment.has_plain_port else ["--payment-plain-port", "0"]
+        return [*plain_port, "--payment-pin-failures-max", str(payment.pin_failures_max)]
+
+    def _admission_policy(self) -> str:
+        file = "policy/admission-policy.json"
+        if not self.review.backup.HasField("admission_policy"):
+            return "compare this pool's policy with your own records"
+        if self.review.backup.admission_policy:
+            return f"copy that policy to {file} in the data directory; then, {self._restart()}"
+        return self._restart("--accept-loss", file)
+
+    @property
+    def _directory(self) -> str:
+        """The --data-dir option, unless a command without it selects this pool."""
+        directory = self.connection.data_directory
+        selected = os.environ.get("MHSM_DATA_DIR") or default_data_directory()
+        if not directory or Path(directory).resolve() == Path(selected).resolve():
+            return ""
+        return f" --data-dir {shlex.quote(directory)}"
+
+    @property
+    def _machine_directory(self) -> str:
+        return " --data-dir DIRECTORY" if self.is_on_machines else self._directory
+
+    @property
+    def _cloud_directory(self) -> str:
+        """An additional Managed HSM's connection does not name the pool that runs the cloud."""
+        return self._directory if self.connection.gateway else ""
+
+    def _on_machines(self, command: str) -> str:
+        return f"to correct it, run on each machine: {command}" if self.is_on_machines else _run(command)
+
+    def _restart(self, *options: str) -> str:
+        directory = self._machine_directory
+        return self._on_machines(f"mhsm down{directory} && {shlex.join(['mhsm', 'up', *options])}{directory}")
+
+    def _az(self, *words: str) -> str:
+        return _run(f"mhsm run{self._cloud_directory} -- az {shlex.join(words)}")
+
+
+def _run(command: str) -> str:
+    return f"to correct it, run: {command}"
+
+
+def _network_acls(rules: Protections.NetworkRules) -> str:
+    return json.dumps(
+        {
+            "defaultAction": "Deny",
+            "bypass": "AzureServices" if rules.trusted_services else "None",
+            "ipRules": [{"value": network} for network in rules.networks],
+        }
+    )

@@ -1,0 +1,111 @@
+"""Decides which of a backup's protections a pool lacks, and which of them prevent a restore.
+
+A backup is authenticated, so its settings can be ranked: a pool that is stricter gets no exception.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from ipaddress import IPv4Network, collapse_addresses, ip_network
+
+from hsm_pool.partition.backup import origins
+from mhsm.backup.v1.backup_pb2 import RestoreReview
+from mhsm.backup.v1.protections_pb2 import Protections
+from mhsm.record.v1.record_pb2 import BackupOrigin, DomainFileIdentity
+
+
+def review(
+    origin: BackupOrigin, own: Protections, own_file: DomainFileIdentity, *, is_same_pool: bool
+) -> RestoreReview:
+    """Compare a pool and its security-domain file with a backup's origin."""
+    backup = origins.read(origin)
+    if backup is None:
+        return RestoreReview(pool=own, exceptions=[] if is_same_pool else ["unknown"])
+    exceptions = lacking(backup, own)
+    # An assignment belongs to the subscription. It restricts new writes, and not the use of a restored key.
+    only_reported = {"policy_assignments"}
+    if not backup.HasField("admission_policy"):  # nobody can match an unknown policy
+        only_reported.add("admission_policy")
+    file = origin.domain_file
+    if (own_file.generation, own_file.sharing) > (file.generation, file.sharing):
+        only_reported |= {"quorum", "officers"}  # a quorum has approved that change
+        if is_same_pool and "officers" in exceptions:
+            exceptions.remove("officers")
+    return RestoreReview(
+        backup=backup,
+        pool=own,
+        exceptions=exceptions,
+        blocking=[name for name in exceptions if name not in only_reported],
+        missing_assignments=_missing_assignments(backup, own),
+    )
+
+
+def lacking(backup: Protections, own: Protections) -> list[str]:
+    """Return the IDs of the backup's protections that ``own`` lacks."""
+    is_covered = {
+        "quorum": own.quorum >= backup.quorum,
+        "officers": set(own.officers) == set(backup.officers),
+        "attended": own.attended >= backup.attended,
+        "token_issuer": not own.HasField("token_issuer")
+        or (backup.HasField("token_issuer") and own.token_issuer == backup.token_issuer),
+        "initial_administrators": set(own.initial_administrators) <= set(backup.initial_administrators),
+        "attestation_authorities": set(own.attestation_authorities) <= set(backup.attestation_authorities),
+        "external_key_manager": own.external_key_manager in {"", backup.external_key_manager},
+        "firmware_repository": own.firmware_repository <= backup.firmware_repository,
+        "stops_on_audit_failure": own.stops_on_audit_failure >= backup.stops_on_audit_failure,
+        "purge_protection": own.purge_protection >= backup.purge_protection,
+        "recoverable_days": own.recoverable_days >= backup.recoverable_days,
+        "key_limits": own.key_limits.keys_max <= backup.key_limits.keys_max
+        and own.key_limits.versions_per_key_max <= backup.key_limits.versions_per_key_max,
+        "strict_mode": _covers_strict_mode(own, backup),
+        "payment_hsm": _covers_payment_hsm(own, backup),
+        "testing": own.testing <= backup.testing,
+        "clock_offset_ms": own.clock_offset_ms >= backup.clock_offset_ms,
+        "security_version": own.security_version >= backup.security_version,
+        "key_management_through_arm": own.key_management_through_arm <= backup.key_management_through_arm,
+        "network_rules": _covers_network_rules(own, backup),
+        # No policy ranks above another, because a custom one can be weaker than the default.
+        "admission_policy": own.admission_policy == backup.admission_policy
+        and own.HasField("admission_policy") == backup.HasField("admission_policy"),
+        "policy_assignments": not _missing_assignments(backup, own),
+    }
+    return [name for name, covered in is_covered.items() if not covered]
+
+
+def _missing_assignments(backup: Protections, own: Protections) -> list[Protections.PolicyAssignment]:
+    """Return the backup's assignments whose rules ``own`` does not enforce at the same scope."""
+    enforced = {(each.scope, each.digest) for each in own.policy_assignments}
+    return [each for each in backup.policy_assignments if (each.scope, each.digest) not in enforced]
+
+
+def _covers_strict_mode(own: Protections, backup: Protections) -> bool:
+    if not backup.HasField("strict_mode"):
+        return True
+    relaxed = set(own.strict_mode.relaxed_rules)
+    return own.HasField("strict_mode") and relaxed <= set(backup.strict_mode.relaxed_rules)
+
+
+def _covers_payment_hsm(own: Protections, backup: Protections) -> bool:
+    return not own.HasField("payment_hsm") or (
+        backup.HasField("payment_hsm")
+        and own.payment_hsm.has_plain_port <= backup.payment_hsm.has_plain_port
+        and own.payment_hsm.pin_failures_max <= backup.payment_hsm.pin_failures_max
+    )
+
+
+def _covers_network_rules(own: Protections, backup: Protections) -> bool:
+    if not backup.HasField("network_rules"):
+        return True
+    return (
+        own.HasField("network_rules")
+        and own.network_rules.trusted_services <= backup.network_rules.trusted_services
+        and _merged({*own.network_rules.networks, *backup.network_rules.networks})
+        == _merged(backup.network_rules.networks)
+    )
+
+
+def _merged(networks: Collection[str]) -> set[object]:
+    """Return the same addresses in the fewest networks. IPv6 rules, which Azure rejects, stay as they are."""
+    parsed = set(map(ip_network, networks))
+    version_4 = {network for network in parsed if isinstance(network, IPv4Network)}
+    return {*collapse_addresses(version_4), *(parsed - version_4)}
