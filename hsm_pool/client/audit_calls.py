@@ -7,7 +7,7 @@ import json
 import os
 import secrets
 import shutil
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -100,8 +100,14 @@ def partition_directory(export: Path, partition: int) -> Path:
     return export / f"partition-{partition}"
 
 
-def export_pool(pool: Pool, output: Path, root_file: Path | None, progress: Progress) -> list[int]:
-    """Export the audit logs of all partitions to a new directory and return the partitions' indexes.
+def export_pool(
+    pool: Pool,
+    output: Path,
+    root_file: Path | None,
+    progress: Progress,
+    wanted: Collection[int] | None = None,
+) -> list[int]:
+    """Export the logs of the ``wanted`` partitions, or of all, to a new directory. Return their indexes.
 
     A partition that is out of service at the start is omitted, and the export records that.
 
@@ -120,7 +126,8 @@ def export_pool(pool: Pool, output: Path, root_file: Path | None, progress: Prog
         OSError: The directory cannot be written.
     """
     with building_export(output, root_file) as building:
-        outages = Outages(entry.index for entry in pool.connection.partitions)
+        indexes = [entry.index for entry in pool.connection.partitions]
+        outages = Outages(indexes if wanted is None else wanted)
         recorded = _recorded_checkpoints(pool, outages)
         partitions = outages.available
         for content, renamed in (
@@ -131,7 +138,8 @@ def export_pool(pool: Pool, output: Path, root_file: Path | None, progress: Prog
             for partition in partitions:
                 directory = partition_directory(building, partition)
                 _export(pool, partition, content, directory, renamed, progress)
-        describe_export(building, pool.connection.pool_id, recorded, list(outages.errors))
+        missing = [index for index in indexes if index not in partitions]
+        describe_export(building, pool.connection.pool_id, recorded, missing)
     return partitions
 
 

@@ -145,7 +145,7 @@ _CHOICES = [
     ("dict(tokens=None, attended=True, purge_protection=True, recoverable_days=8, keys_max=9)", True, ()),
     (
         (
-            "dict(tokens=ExternalIssuer('https://issuer.example', 'keys for all', '/keys.json'), testing=True, "
+            "dict(tokens=ExternalIssuer('https://issuer.example', 'keys for all', '/k.json'), testing=True, "
             "administrators=('11111111-2222-3333-4444-555555555555',), audit_failure='continue', "
             "attestation_authorities=(settings.AttestationAuthority('https://a.example', '/k.json', ''),), "
             "external_key_manager='localhost:1', strict=True, strict_except=('data-action',))"

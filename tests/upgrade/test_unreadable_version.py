@@ -40,7 +40,7 @@ def test_the_pool_opens_and_is_listed_backed_up_and_repaired(program_of, tmp_pat
         pool.up()
         (status,) = pool.commands("mhsm status")
         assert "1 unreadable version" in status
-        listed, backup = pool.commands("mhsm key list", "mhsm backup create --output now --json")
+        listed, backup = pool.commands("mhsm key list", "1 mhsm backup create --output now --json")
         assert "keys/sound" in listed
         assert listed.count("unreadable") == 1
         assert [name.partition("/")[0] for name in json.loads(backup)["unreadable_versions"]] == ["damaged"]

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import filecmp
 import json
 import tempfile
 import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import asdict, replace
 from heapq import merge
@@ -26,7 +27,9 @@ from hsm_pool.cli.audit.audit_files import (
     root_file,
 )
 from hsm_pool.cli.audit.audit_proof_commands import prove, verify_proof
+from hsm_pool.cli.audit.gaps import Gaps, partition_options
 from hsm_pool.cli.audit.stopped_logs import StoppedLogs
+from hsm_pool.cli.common import trust_roots
 from hsm_pool.cli.common.exit_codes import UNREACHABLE, VERIFICATION, fail
 from hsm_pool.cli.common.files import refuse_existing
 from hsm_pool.cli.common.input_files import read_bounded
@@ -39,7 +42,7 @@ from hsm_pool.cli.common.options import (
     partition_option,
 )
 from hsm_pool.cli.common.output import format_count
-from hsm_pool.cli.common.suggestions import quote
+from hsm_pool.cli.common.suggestions import command_line_with, quote
 from hsm_pool.cli.common.terminal import echo, warn
 from hsm_pool.client import audit_calls
 from hsm_pool.client.audit_calls import EXPORT_FILE, ROOT_FILE, partition_directory
@@ -50,7 +53,7 @@ from hsm_pool.client.transport.outages import Outages
 from hsm_pool.common import effects
 from hsm_pool.common.audit.audit_record import TOKEN_PREFIX, AuditRecord
 from hsm_pool.data_directory import node_settings
-from hsm_pool.data_directory.pool_files import MACHINE_FORMAT
+from hsm_pool.data_directory.pool_files import MACHINE_FORMAT, OWNER_ROOT
 from hsm_pool.errors import AvailabilityError, MHSMError, PoolLocked
 from hsm_pool.limits import AUDIT_PAGE_RECORDS_MAX, PARTITIONS
 from hsm_pool.partition.audit.checkpoint import Note
@@ -61,7 +64,8 @@ from mhsm.audit.v1 import audit_pb2
 
 _POLL_SECONDS = 0.5
 _PARTITIONS = range(PARTITIONS)
-_partition = partition_option(help="Read only this partition's log.")
+_QUERY_RECORDS_MAX = 1_000_000
+_partition = partition_option("chosen", multiple=True, help="Read only this partition's log; repeatable.")
 
 
 class Entry(NamedTuple):
@@ -96,35 +100,37 @@ audit_group.add_command(verify_proof)
 @click.option("--follow", is_flag=True, help="Print new records until interrupted.")
 @_partition
 @common_options
-def tail(lines: int, follow: bool, partition: int | None, common: CommonOptions) -> None:
-    """Show the newest audit records of all partitions. With --json, print one object per line."""
+def tail(lines: int, follow: bool, chosen: tuple[int, ...], common: CommonOptions) -> None:
+    """Show the newest audit records of all partitions. With --json, print one object per line.
+
+    Without --follow, the exit code is 5 if a log could not be read, and 6 if a record is damaged.
+    """
+    gaps = Gaps(chosen)
     with common.connect() as pool:
         next_indexes: dict[int, int] = {}
         entries: list[Entry] = []
-        outages = Outages(_partitions(pool, partition))
+        outages = Outages(gaps.wanted)
         for index in outages.available:
-            with _skip_if_unavailable(outages, index):
+            with gaps.skip_if_unavailable(outages, index):
                 request = _newest_request(pool, index, lines)
-                entries += read_entries(pool, index, request)
+                entries += read_entries(pool, index, request, gaps.report_damage)
                 next_indexes[index] = request.start_index
         entries.sort(key=lambda entry: entry.record.time)
         for entry in entries[len(entries) - min(lines, len(entries)) :]:
             _show(entry, as_json=common.as_json)
-        missing = set(outages.errors)
         while follow:
             time.sleep(_POLL_SECONDS)
-            for index in _partitions(pool, partition):
+            for index in gaps.wanted:
                 try:
                     if index not in next_indexes:
                         next_indexes[index] = _newest_request(pool, index, lines).start_index
                     next_indexes[index] = _follow(pool, index, next_indexes[index], as_json=common.as_json)
                 except MHSMError as error:
                     # When the partition returns, its log continues at the same index.
-                    if index not in missing:
-                        _warn_missing(index, error.message)
-                    missing.add(index)
+                    gaps.report_missing(index, error.message)
                 else:
-                    missing.discard(index)
+                    gaps.missing.discard(index)
+    gaps.fail_if_any(command_line_with(partition_options(gaps.read)))
 
 
 def _newest_request(pool: Pool, index: int, count: int) -> audit_pb2.QueryRecordsRequest:
@@ -140,18 +146,6 @@ def _follow(pool: Pool, index: int, start_index: int, *, as_json: bool) -> int:
         if entry.record.operation != "QueryRecords":
             _show(entry, as_json=as_json)
     return request.start_index
-
-
-@contextmanager
-def _skip_if_unavailable(outages: Outages, index: int) -> Iterator[None]:
-    with outages.tolerate(index):
-        yield
-    if index in outages.errors:
-        _warn_missing(index, outages.errors[index].message)
-
-
-def _warn_missing(index: int, cause: str) -> None:
-    warn(f"the log of partition {index} could not be read: {cause}")
 
 
 @audit_group.command("query")
@@ -177,11 +171,9 @@ def _warn_missing(index: int, cause: str) -> None:
 )
 @click.option(
     "--limit",
-    type=click.IntRange(1, 1_000_000),
-    default=1000,
-    show_default=True,
+    type=click.IntRange(1, _QUERY_RECORDS_MAX),
     metavar="N",
-    help="Maximum number of records to show.",
+    help="Show only the first N matching records.",
 )
 @click.option(
     "--format",
@@ -195,8 +187,8 @@ def _warn_missing(index: int, cause: str) -> None:
 @common_options
 def query(
     schema: str,
-    limit: int,
-    partition: int | None,
+    limit: int | None,
+    chosen: tuple[int, ...],
     result_type: str | None,
     from_time: str,
     until_time: str,
@@ -208,20 +200,24 @@ def query(
     """Show the audit records that match all filters, in time order.
 
     With --json, print one object per line. If the pool is stopped, the logs in its data directory are read.
+
+    If a log could not be read, the others' records are shown, and the exit code is 5. If a record is damaged,
+    it is 6.
     """
+    gaps = Gaps(chosen)
     wanted = Filter(from_time, until_time, operation_name, identity, result_type or "", key_name)
-    remaining = limit
+    shown, has_more = 0, False
     with ExitStack() as stack:
         connection = None
         if stopped := stopped_logs.find(common.data_dir):
             pool_id = stopped.pool_id
-            logs = _stopped_entries(stopped, partition, wanted)
+            logs = _stopped_entries(stopped, gaps, wanted)
         else:
             pool = stack.enter_context(common.connect())
             stack.enter_context(_with_hint_to_stop(common))
             connection = pool.connection
             pool_id = connection.pool_id
-            logs = _served_entries(pool, partition, wanted)
+            logs = _served_entries(pool, gaps, wanted)
         entries = merge(*logs, key=lambda entry: entry.record.time)
         if schema == "azure":
             from hsm_pool.cli.audit.azure_format import azure_lines  # only this schema needs the cloud
@@ -230,12 +226,16 @@ def query(
         else:
             lines = (_line(entry, as_json=common.as_json) for entry in entries)
         for line in lines:
-            if not remaining:
-                echo("mhsm: more records match; narrow the filters or raise --limit", err=True)
-                return
-            remaining -= 1
+            if has_more := shown == (limit or _QUERY_RECORDS_MAX):
+                break
+            shown += 1
             echo(line)
-    if remaining == limit:
+    gaps.fail_if_any(command_line_with(partition_options(gaps.read)))
+    if has_more and limit is None:
+        fail(f"more than {_QUERY_RECORDS_MAX:,} records match", "narrow the filters, for example with --from")
+    if has_more:
+        echo("mhsm: more records match; narrow the filters or raise --limit", err=True)
+    elif not shown:
         echo("mhsm: no record matches the filters", err=True)
 
 
@@ -249,49 +249,47 @@ def _with_hint_to_stop(common: CommonOptions) -> Iterator[None]:
         raise
 
 
-def _served_entries(pool: Pool, partition: int | None, wanted: Filter) -> list[Iterator[Entry]]:
+def _served_entries(pool: Pool, gaps: Gaps, wanted: Filter) -> list[Iterator[Entry]]:
     fields = asdict(wanted) | {"identity": full_identity(wanted.identity, pool.connection.pool_id)}
-    outages = Outages(_partitions(pool, partition))
+    outages = Outages(gaps.wanted)
 
     def read_log(index: int) -> Iterator[Entry]:
-        with _skip_if_unavailable(outages, index):
-            yield from read_entries(pool, index, audit_pb2.QueryRecordsRequest(**fields))
+        with gaps.skip_if_unavailable(outages, index):
+            yield from read_entries(pool, index, audit_pb2.QueryRecordsRequest(**fields), gaps.report_damage)
 
     return list(map(read_log, outages.available))
 
 
-def _stopped_entries(stopped: StoppedLogs, partition: int | None, wanted: Filter) -> list[Iterator[Entry]]:
+def _stopped_entries(stopped: StoppedLogs, gaps: Gaps, wanted: Filter) -> list[Iterator[Entry]]:
     valid = replace(wanted, identity=full_identity(wanted.identity, stopped.pool_id)).validated()
-    if partition is not None and partition not in stopped.logs:
-        fail(f"{stopped.directory} has no log of partition {partition}", "omit --partition", UNREACHABLE)
-    indexes = _PARTITIONS if partition is None else [partition]
-    for index in indexes:
-        if index not in stopped.logs:
-            _warn_missing(index, stopped_logs.NO_LOG)
 
     def read_log(index: int) -> Iterator[Entry]:
-        for position, record in stopped.records(index, valid):
+        for position, record in stopped.records(index, valid, gaps.report_damage):
             yield Entry(index, position, record)
 
-    return [read_log(index) for index in indexes if index in stopped.logs]
+    return list(map(read_log, stopped.select(gaps)))
 
 
 @audit_group.command("export", short_help="Export the logs and checkpoints of all partitions.")
 @output_directory_option("--output", help="Directory to create for the export; it must not exist.")
+@_partition
 @common_options
-def export(output: Path, common: CommonOptions) -> None:
+def export(output: Path, chosen: tuple[int, ...], common: CommonOptions) -> None:
     """Export the logs and checkpoints of all partitions to a directory, for mhsm audit verify.
 
-    A partition that is out of service is named and omitted. Such an export never passes verification. If the
-    pool is stopped, the logs in its data directory are copied.
+    If the pool is stopped, the logs in its data directory are copied. If a log could not be read, the others
+    are exported, and the exit code is 5. An export without all three logs never passes verification.
     """
     refuse_existing(output)
-    stopped = stopped_logs.find(common.data_dir)
-    partitions = stopped.export(output) if stopped else _export(output, "export", common)
-    cause = stopped_logs.NO_LOG if stopped else "it is out of service; export again when it is back"
+    gaps = Gaps(chosen)
+    if stopped := stopped_logs.find(common.data_dir):
+        stopped.export(output, stopped.select(gaps))
+    else:
+        exported = _export(output, "export", common, gaps.wanted)
+        for index in sorted(set(gaps.wanted) - set(exported)):
+            gaps.report_missing(index, "it is out of service; export again when it is back")
+    partitions = gaps.read
     missing = [index for index in _PARTITIONS if index not in partitions]
-    for index in missing:
-        _warn_missing(index, cause)
     size_bytes = sum(path.stat().st_size for path in output.rglob("*") if path.is_file())
     common.report(
         {"output": str(output), "partitions": partitions, "missing_partitions": missing, "bytes": size_bytes},
@@ -299,11 +297,15 @@ def export(output: Path, common: CommonOptions) -> None:
         f"({size_bytes:,} bytes)",
         next_steps=f"mhsm audit verify {quote(output)}",
     )
+    gaps.fail_if_any(f"keep this export, and next time add {partition_options(partitions)}", definite=False)
 
 
-def _export(output: Path, label: str, common: CommonOptions) -> list[int]:
+def _export(
+    output: Path, label: str, common: CommonOptions, wanted: Sequence[int] = _PARTITIONS
+) -> list[int]:
     with common.connect() as pool, _with_hint_to_stop(common), _progress(label, common) as shown:
-        return audit_calls.export_pool(pool, output, root_file(Path(pool.connection.data_directory)), shown)
+        root = root_file(Path(pool.connection.data_directory))
+        return audit_calls.export_pool(pool, output, root, shown, wanted)
 
 
 @audit_group.command("verify", short_help="Verify the audit logs of an export or a pool.")
@@ -316,6 +318,7 @@ def _export(output: Path, label: str, common: CommonOptions) -> list[int]:
     help="A backup manifest, ceremony transcript or saved checkpoint that the logs must agree with.",
 )
 @owner_root_option
+@trust_roots.integrity_only_option
 @click.option(
     "--known-lost",
     multiple=True,
@@ -327,30 +330,55 @@ def verify(
     directory: Path | None,
     anchors: tuple[Path, ...],
     owner_root: Path | None,
+    integrity_only: bool,
     known_lost: tuple[str, ...],
     common: CommonOptions,
 ) -> None:
     """Verify the audit logs in an export, a pool's data directory or (without DIRECTORY) the running pool.
 
+    An export is verified against --owner-root, or else the root certificate in its pool's data directory.
+
     Exit code 6: a log was truncated, rewritten, reordered or deleted, or a signed checkpoint is missing or
     forged.
 
-    Exit code 5: a partition was out of service, so its log was not read. The other logs have no finding.
+    Exit code 5: a partition was out of service, so its log was not read, or there is no trusted root for the
+    export. The logs that were read have no finding.
 
     Exit code 1: an --anchor file belongs to another pool or holds no checkpoint, DIRECTORY is neither an
     export nor a data directory, or a log named with --known-lost is not lost.
     """
     checkpoints = [(text, path.name) for path in anchors for text in read_checkpoints(path)]
+    is_export = directory is not None and (directory / EXPORT_FILE).is_file()
+    hints = []
+    if directory and is_export and not (owner_root or integrity_only):
+        owner_root = _root_of_pool(common.data_dir, _locate_logs(directory)[0])
+        if owner_root and not _has_same_content(owner_root, directory / ROOT_FILE):
+            hints.append(f"the export has another root than {owner_root}: for a lost pool, pass --owner-root")
     if directory is not None:
         result = _verify(directory, checkpoints, owner_root, known_lost, common)
+        newer = sorted(result.beyond & {path.name for path in anchors})
+        hints += [f"if {name} is newer than these logs, take a newer export" for name in newer]
     else:
         with tempfile.TemporaryDirectory(prefix="mhsm-audit-") as scratch, effects.disposable_files():
             output = Path(scratch) / "export"
             _export(output, "read", common)
             result = _verify(output, checkpoints, owner_root, known_lost, common)
-    newer = sorted(result.beyond & {path.name for path in anchors}) if directory else []
-    is_export = directory is not None and (directory / EXPORT_FILE).is_file()
-    _report(result, known_lost, common, newer, root_checked=bool(owner_root) or not is_export)
+    root_checked = bool(owner_root) or not is_export
+    lacks_root = not (root_checked or integrity_only)
+    _report(result, known_lost, common, hints, root_checked=root_checked, lacks_root=lacks_root)
+    if lacks_root:
+        command = ["mhsm", "audit", "verify", str(directory), *(f"--anchor={path}" for path in anchors)]
+        command += [f"--known-lost={log_id}" for log_id in known_lost]
+        trust_roots.fail_without_root(command, "--owner-root", OWNER_ROOT)
+
+
+def _root_of_pool(data_dir: Path, pool_id: str) -> Path | None:
+    directory = trust_roots.directory_of_pool(data_dir, pool_id)
+    return file if directory and (file := root_file(directory)).is_file() else None
+
+
+def _has_same_content(first: Path, second: Path) -> bool:
+    return second.is_file() and filecmp.cmp(first, second, shallow=False)
 
 
 def _verify(
@@ -409,7 +437,8 @@ def _locate_logs(directory: Path) -> tuple[str, dict[int, Path], Path, list[str]
                 f"{directory} belongs to a pool on three machines, and does not contain all three logs",
                 "verify the running pool instead\nmhsm audit verify --data-dir DIRECTORY\n"
                 "if the pool is lost, export this machine's log, and verify the export\n"
-                f"mhsm audit export --data-dir {quote(directory)} --output EXPORT",
+                f"mhsm audit export --data-dir {quote(directory)} --output EXPORT "
+                f"--partition {document['machine'] or 0}",
             )
         logs = {index: _audit_directory(directory, index) for index in _PARTITIONS}
         return pool_id, logs, root_file(directory), [], []
@@ -431,14 +460,15 @@ def _report(
     result: Report,
     known_lost: tuple[str, ...],
     common: CommonOptions,
-    newer: list[str],
+    hints: list[str],
     *,
     root_checked: bool,
+    lacks_root: bool,
 ) -> None:
     not_lost = sorted(set(known_lost) - {lost.log_id for lost in result.lost})
     if common.as_json:
         document = {
-            "ok": result.ok and not not_lost,
+            "ok": result.ok and not not_lost and not lacks_root,
             "root_checked": root_checked,
             "missing_partitions": result.unread,
             "anchors": result.anchors,
@@ -490,9 +520,9 @@ def _report(
     if result.ok:
         if not_lost:
             fail(f"log {not_lost[0]} is not lost", "omit --known-lost")
-        if not common.as_json:
+        if not (common.as_json or lacks_root):
             echo(f"the logs are intact; they agree with {result.anchors} checkpoints stored elsewhere")
-            for line in _limitations(result, root_checked=root_checked):
+            for line in _limitations(result):
                 echo(line)
         return
     unread = [f"the log of partition {index} was not read" for index in result.unread]
@@ -511,8 +541,7 @@ def _report(
     # Log ids come from untrusted files and are printed to a terminal.
     ids = [lost.log_id for lost in result.lost if not lost.known and lost.log_id.isalnum()]
     unknown = " ".join(f"--known-lost {log_id}" for log_id in ids)
-    hints = [f"if you know why a log is gone: {unknown}"] if unknown else []
-    hints += [f"if {name} is newer than these logs, take a newer export" for name in newer]
+    hints = [f"if you know why a log is gone: {unknown}", *hints] if unknown else hints
     fail(
         f"the audit logs do not verify: {format_count(len(result.findings), 'finding')}",
         "\n".join(hints),
@@ -520,7 +549,7 @@ def _report(
     )
 
 
-def _limitations(result: Report, *, root_checked: bool) -> Iterator[str]:
+def _limitations(result: Report) -> Iterator[str]:
     if result.anchors_before:
         yield (
             f"{result.anchors_before} checkpoints stored elsewhere predate the oldest retained "
@@ -531,12 +560,6 @@ def _limitations(result: Report, *, root_checked: bool) -> Iterator[str]:
         if uncovered > 0:
             records = format_count(uncovered, "record")
             yield f"not checked: {records} after the last checkpoint of partition {log.partition}"
-    if not root_checked:
-        yield "not checked: the root certificate comes from the export; pass your own copy with --owner-root"
-
-
-def _partitions(pool: Pool, partition: int | None) -> list[int]:
-    return [entry.index for entry in pool.connection.partitions if partition in {None, entry.index}]
 
 
 def read_entries(

@@ -8,22 +8,20 @@ from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
 
 from hsm_pool import limits
 from hsm_pool.cli.audit.audit_files import root_file
-from hsm_pool.cli.common.exit_codes import fail
-from hsm_pool.cli.common.terminal import echo, warn
+from hsm_pool.cli.audit.gaps import Gaps
+from hsm_pool.cli.common.exit_codes import UNREACHABLE, fail
+from hsm_pool.cli.common.terminal import echo
 from hsm_pool.client import audit_calls
-from hsm_pool.client.audit_records import damage_message
+from hsm_pool.client.audit_records import ReportDamage, damage_message
 from hsm_pool.client.connection import SUPERVISOR_LOCK, NoConnection, is_locked, load_running
 from hsm_pool.common.audit.audit_export import PEERS_AFTER
 from hsm_pool.common.audit.audit_record import AuditRecord
 from hsm_pool.common.files.regular_files import open_regular_file
 from hsm_pool.data_directory import node_settings, pool_files
 from hsm_pool.partition.audit import files, framing, query
-
-NO_LOG: Final = "this directory does not have it"
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,24 +31,36 @@ class StoppedLogs:
     logs: dict[int, Path]
     """The directory of each log that has records, by partition."""
 
-    def records(self, partition: int, wanted: query.Filter) -> Iterator[tuple[int, AuditRecord]]:
-        """Yield the index and content of each matching record, and warn about those that cannot be read."""
+    def select(self, gaps: Gaps) -> list[int]:
+        """Return the wanted partitions whose logs are here, and report the others. Exit if there is none."""
+        for index in gaps.wanted:
+            if index not in self.logs:
+                gaps.report_missing(index, "this directory does not have it")
+        if not gaps.read:
+            fail(f"{self.directory} has no log of the chosen partitions", "omit --partition", UNREACHABLE)
+        return gaps.read
+
+    def records(
+        self, partition: int, wanted: query.Filter, report_damage: ReportDamage
+    ) -> Iterator[tuple[int, AuditRecord]]:
+        """Yield the index and content of each matching record, and report those that cannot be read."""
         for path in files.list_files(self.logs[partition], files.RECORDS):
             try:
                 os.close(open_regular_file(path, os.O_RDONLY))  # a pipe would block the reader
                 records = (line for _, line in framing.read_records(path))
                 for index, line in enumerate(records, files.first_in_name(path)):
                     if (record := AuditRecord.parse_or_none(line[: limits.AUDIT_LINE_BYTES_MAX])) is None:
-                        warn(damage_message(partition, index))
+                        report_damage(damage_message(partition, index))
                     elif wanted.matches(line):
                         yield index, record
             except (OSError, files.Unreadable) as error:
-                warn(f"the log of partition {partition} is incomplete: {error}")
+                report_damage(f"the log of partition {partition} is incomplete: {error}")
 
-    def export(self, output: Path) -> list[int]:
-        """Copy the logs to a new directory, and return their partitions. Raise OSError."""
+    def export(self, output: Path, partitions: list[int]) -> None:
+        """Copy the partitions' logs to a new directory. Raise OSError."""
         with audit_calls.building_export(output, root_file(self.directory)) as building:
-            for partition, log in self.logs.items():
+            for partition in partitions:
+                log = self.logs[partition]
                 target = audit_calls.partition_directory(building, partition)
                 target.mkdir(mode=0o700)
                 for prefix in (files.CHECKPOINTS, files.RECORDS):
@@ -59,10 +69,9 @@ class StoppedLogs:
                 for name in (files.PEERS, PEERS_AFTER):
                     with suppress(FileNotFoundError):
                         _copy(log / files.PEERS, target / name)
-            missing = [index for index in range(limits.PARTITIONS) if index not in self.logs]
+            missing = [index for index in range(limits.PARTITIONS) if index not in partitions]
             # The checkpoints that the pool has recorded in its store are encrypted.
             audit_calls.describe_export(building, self.pool_id, [], missing)
-        return list(self.logs)
 
 
 def find(directory: Path) -> StoppedLogs | None:

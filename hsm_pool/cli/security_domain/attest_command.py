@@ -19,8 +19,7 @@ from hsm_pool.cli.common.options import (
     common_options,
     partition_option,
 )
-from hsm_pool.cli.common.suggestions import quote
-from hsm_pool.cli.common.terminal import warn
+from hsm_pool.cli.common.suggestions import command_line_with, quote
 from hsm_pool.cli.security_domain.evidence_files import AnchorOptions, Anchors, anchor_options, decode, encode
 from hsm_pool.client.transport.outages import Outages
 from hsm_pool.limits import PARTITIONS
@@ -53,18 +52,18 @@ def attest(
 ) -> None:
     """Show and verify each partition's attestation evidence: its identity, code and keys.
 
-    If a partition does not respond, the others are still verified, and the exit code is 5.
+    If a partition does not respond, or the file of --verify lacks its evidence, the others are still
+    verified, and the exit code is 5.
     """
-    if evidence_file and (output or partition is not None or not nonce_text):
-        raise click.UsageError("--verify needs --nonce and cannot be combined with --output or --partition")
+    if evidence_file and (output or not nonce_text):
+        raise click.UsageError("--verify needs --nonce and cannot be combined with --output")
     refuse_existing(output)
     nonce = _nonce(nonce_text)
     selected = [index for index in range(PARTITIONS) if partition in {None, index}]
     outages = Outages(selected)
     if evidence_file:
-        by_partition = _read(evidence_file)
-        for index in sorted(set(range(PARTITIONS)) - set(by_partition)):
-            warn(f"{evidence_file} has no evidence of partition {index}")
+        saved = _read(evidence_file)
+        by_partition = {index: saved[index] for index in saved if partition in {None, index}}
     else:
         by_partition = {}
         # Connect before loading the roots, so that a missing pool is the error that gets reported.
@@ -81,10 +80,12 @@ def attest(
     if output:
         content = [{"partition": index, **encode(evidence)} for index, evidence in by_partition.items()]
         write_new(output, json.dumps({"evidence": content}, indent=2).encode() + b"\n", 0o644)
+    missing = [index for index in selected if index not in by_partition]
+    only = "" if partition is None else f" --partition {partition}"
     common.report(
         {
-            "verified": not outages.errors,
-            "missing_partitions": [index for index in selected if index not in by_partition],
+            "verified": not missing,
+            "missing_partitions": missing,
             "nonce": nonce.hex(),
             "root_words": anchors.words,
             "partitions": [
@@ -105,8 +106,14 @@ def attest(
                 for line in _lines(claims, anchors.firmware_versions.get(claims.measurement))
             ),
         ],
-        next_steps=f"mhsm attest --verify {quote(output)} --nonce {nonce.hex()}" if output else "",
+        next_steps=f"mhsm attest --verify {quote(output)} --nonce {nonce.hex()}{only}" if output else "",
     )
+    if evidence_file and missing:
+        fail(
+            f"{evidence_file} has no evidence of partition {' and '.join(map(str, missing))}",
+            f"to verify one partition that it has:\n{command_line_with(f'--partition {min(saved)}')}",
+            UNREACHABLE,
+        )
     if outages.errors:
         fail(
             "; ".join(

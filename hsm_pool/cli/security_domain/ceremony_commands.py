@@ -13,7 +13,7 @@ import click
 from rich.console import Console
 
 from hsm_pool import __version__
-from hsm_pool.cli.common import exit_codes
+from hsm_pool.cli.common import exit_codes, trust_roots
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.files import refuse_existing, reject_stdout, write_new
 from hsm_pool.cli.common.input_files import fail_on_parse_error, read_bounded, read_value
@@ -32,6 +32,7 @@ from hsm_pool.client import audit_calls
 from hsm_pool.client.connection import Connection, NoConnection, load_connection
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.files.atomic_write import fsync_path
+from hsm_pool.node.files.table import CLIENT_CA
 from hsm_pool.status.ceremonies import active_ceremonies
 from hsm_pool.tools.ceremony_runner import transcript, verification
 from hsm_pool.tools.ceremony_runner.display import show_parameters, show_plan, show_step
@@ -250,7 +251,8 @@ def _run(
 @click.option(
     "--ca-file",
     type=EXISTING_FILE,
-    help="Certificate of the pool's client CA, stored separately from the transcript.",
+    help="Certificate of the pool's client CA, stored separately from the transcript. By default, the one in "
+    "the pool's data directory.",
 )
 @click.option(
     "--file",
@@ -259,32 +261,40 @@ def _run(
     multiple=True,
     help="An input, output or plan file whose digest must be in the transcript.",
 )
+@trust_roots.integrity_only_option
+@data_directory_option
 @json_option
-def verify(transcript_file: Path, ca_file: Path | None, files: tuple[Path, ...], as_json: bool) -> None:
+def verify(
+    transcript_file: Path,
+    ca_file: Path | None,
+    files: tuple[Path, ...],
+    integrity_only: bool,
+    data_dir: Path,
+    as_json: bool,
+) -> None:
     """Verify a transcript offline: its signature, hash chain, plan and recorded file digests.
 
-    The exit code is 0 if the transcript is authentic, even if the ceremony failed, and 6 if it does not
-    verify.
+    The exit code is 0 if the transcript is authentic, even if the ceremony failed, 6 if it does not
+    verify, and 5 if there is no CA certificate to verify its signer.
     """
     journal = transcript.journal_path(transcript_file)
     if not transcript_file.exists() and journal.exists():
         _refuse_unfinished(journal)
     if transcript_file.name.endswith(transcript.JOURNAL_SUFFIX):
         _refuse_unfinished(transcript_file)
-    ca_pem = read_bounded(ca_file, transcript.PEM_BYTES_MAX) if ca_file else None
-    try:
-        verified = verification.verify(read_bounded(transcript_file, transcript.TRANSCRIPT_BYTES_MAX), ca_pem)
-    except TranscriptRefused as error:
-        fail(f"{transcript_file}: {error}", "", exit_codes.VERIFICATION)
+    verified = _verify(transcript_file, ca_file)
+    if not (ca_file or integrity_only):
+        directory = trust_roots.directory_of_pool(data_dir, verified.document["pool_id"])
+        if directory and (own := directory / CLIENT_CA).is_file():
+            verified = _verify(transcript_file, own, f"that CA is {own}: for a lost pool, pass --ca-file")
+    lacks_root = not (verified.certificate_checked or integrity_only)
     matches = [_match(path, verified) for path in files]
     document = verified.document
     authority = (
-        "the certificate was issued by the given CA"
-        if verified.certificate_checked
-        else "no --ca-file: the signature only proves integrity under the embedded certificate"
+        "the certificate was issued by the given CA" if verified.certificate_checked else "not verified"
     )
     lines = [
-        f"verified: {verified.plan.title}",
+        f"{'verified:' if verified.certificate_checked else 'intact:  '} {verified.plan.title}",
         f"result:   {verified.result}, {verified.steps_done} of {len(verified.plan.steps)} steps"
         + (f" ({verified.reason})" if verified.reason else ""),
         f"time:     {document['started']} to {document['ended']}",
@@ -296,7 +306,7 @@ def verify(transcript_file: Path, ca_file: Path | None, files: tuple[Path, ...],
     lines += [f"file:     {path} is {where}" for path, where in matches]
     report(
         {
-            "verified": True,
+            "verified": not lacks_root,
             "result": verified.result,
             "reason": verified.reason,
             "steps_done": verified.steps_done,
@@ -312,10 +322,18 @@ def verify(transcript_file: Path, ca_file: Path | None, files: tuple[Path, ...],
         },
         as_json=as_json,
         text=lines,
-        next_steps=""
-        if verified.certificate_checked
-        else f"mhsm ceremony verify {quote(transcript_file)} --ca-file CA",
     )
+    if lacks_root:
+        command = ["mhsm", "ceremony", "verify", str(transcript_file), *(f"--file={path}" for path in files)]
+        trust_roots.fail_without_root(command, "--ca-file", CLIENT_CA)
+
+
+def _verify(transcript_file: Path, ca_file: Path | None, hint: str = "") -> verification.Verified:
+    ca_pem = read_bounded(ca_file, transcript.PEM_BYTES_MAX) if ca_file else None
+    try:
+        return verification.verify(read_bounded(transcript_file, transcript.TRANSCRIPT_BYTES_MAX), ca_pem)
+    except TranscriptRefused as error:
+        fail(f"{transcript_file}: {error}", hint, exit_codes.VERIFICATION)
 
 
 def _active_attempts(connection: Connection) -> dict[int, bytes]:

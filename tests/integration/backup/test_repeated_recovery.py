@@ -70,4 +70,4 @@ def test_the_guide_keeps_every_restriction(tmp_path, request, recoveries):
     found = mhsm("audit", "query", "--operation=KeyUpdate", "--partition=0", "--json", f"--data-dir={lost}")
     assert f"leaked-{recoveries - 1}" in found.stdout
     mhsm("audit", "export", f"--output={tmp_path / 'export'}", f"--data-dir={lost}")
-    mhsm("audit", "verify", str(tmp_path / "export"))
+    mhsm("audit", "verify", str(tmp_path / "export"), f"--data-dir={lost}")

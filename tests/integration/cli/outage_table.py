@@ -55,15 +55,15 @@ _BACKUPS = [
     Step("mhsm backup cancel", 1, "no restore is in progress"),
 ]
 _AUDIT = [
-    Step("mhsm audit tail", 0, f"log of {_NAMED} could not be read"),
-    Step("mhsm audit query --operation KeyCreate", 0, "Z  {last} .*KeyCreate"),
+    Step("mhsm audit tail", 5, f"log of {_NAMED} could not be read"),
+    Step("mhsm audit query --operation KeyCreate", 5, "Z  {last} .*KeyCreate"),
     Step("mhsm audit query --partition {down}", 5, _NAMED),
-    Step("mhsm audit export --output export", 0, _NAMED),
+    Step("mhsm audit export --output export", 5, _NAMED),
     Step("mhsm audit verify", 5, f"log of {_NAMED} was not read"),
     Step("mhsm audit verify export --json", 5, '"ok": false'),
     Step("mhsm attest", 5, f"{_NAMED} was not attested", when_drained=0),
     Step(f"mhsm attest --partition {{last}} --output evidence --nonce {'0' * 32}"),
-    Step(f"mhsm attest --verify evidence --nonce {'0' * 32}", 0, "no evidence of partition {down}"),
+    Step(f"mhsm attest --verify evidence --nonce {'0' * 32}", 5, "no evidence of partition {down}"),
 ]
 _PROOF = [
     Step("mhsm security-domain verify --output never --partition {down}", 5, _NAMED),

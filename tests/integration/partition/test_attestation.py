@@ -8,6 +8,7 @@ import dataclasses
 import hashlib
 import json
 import os
+import shlex
 import shutil
 from collections.abc import Callable
 from datetime import UTC, datetime
@@ -116,6 +117,11 @@ def test_the_attest_command_shows_saves_and_verifies_evidence(pool: RunningPool,
     def ended(*arguments: str) -> int:
         return here(*arguments).exit_code
 
+    partial = tmp_path / "partial.json"
+    partial.write_text(json.dumps({"evidence": json.loads(saved.read_text())["evidence"][1:]}))
+    incomplete = here("attest", "--verify", str(partial), "--nonce", report["nonce"], *roots)
+    assert (incomplete.exit_code, "partition 1 of pool" in incomplete.stdout) == (5, True)
+    assert ended(*shlex.split(incomplete.stderr.rpartition("next: mhsm ")[2])) == 0
     assert ended(*offline, "--nonce", report["nonce"]) == 1, "no roots, no verification"
     assert ended(*offline, "--nonce", NONCE.hex(), *roots) == REFUSED, "another nonce"
     exchanged = ["--platform-root", roots[3], "--owner-root", roots[1]]

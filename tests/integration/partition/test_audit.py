@@ -347,7 +347,7 @@ def test_verify_exits_with_6_for_a_tampered_export(
     output = tmp_path / "export"
     mhsm("audit", "export", "--output", str(output), "--data-dir", str(pool.directory))
     tamper(output)
-    verified = mhsm("audit", "verify", str(output), check=False)
+    verified = mhsm("audit", "verify", str(output), "--data-dir", str(pool.directory), check=False)
     assert verified.returncode == 6, verified.stdout
     assert "partition 1" in verified.stderr
 
@@ -414,14 +414,17 @@ def test_backups_and_ceremony_records_anchor_the_logs(pool: RunningPool, tmp_pat
         return len(json.loads(record.read_bytes())["entries"][-1]["audit_checkpoints"]) == 3
 
     until(held, 60, "a ceremony with the checkpoints of all three logs")
-    mhsm("ceremony", "verify", str(record))
+    mhsm("ceremony", "verify", str(record), *directory)
     output = tmp_path / "export"
     mhsm("audit", "export", "--output", str(output), *directory)
     for anchor in (manifest, record):
-        assert mhsm("audit", "verify", str(output), "--anchor", str(anchor), check=False).returncode == 0
+        assert (
+            mhsm("audit", "verify", str(output), "--anchor", str(anchor), *directory, check=False).returncode
+            == 0
+        )
     _forget_all_witnesses(output, 0, size)
     for anchor in (manifest, record):
-        verified = mhsm("audit", "verify", str(output), "--anchor", str(anchor), check=False)
+        verified = mhsm("audit", "verify", str(output), "--anchor", str(anchor), *directory, check=False)
         assert verified.returncode == 6
         assert anchor.name in verified.stderr
 

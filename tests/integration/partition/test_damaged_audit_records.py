@@ -67,7 +67,7 @@ def audit(pool, arguments):
 )
 def test_the_commands(api_pool, damaged, arguments):
     result = audit(api_pool, f"{arguments} --json")
-    assert result.exit_code == 0, result.output
+    assert result.exit_code == 6, result.output
     records = map(json.loads, result.stdout.splitlines())
     assert [record["properties"].get("keyName") for record in records].count("intact") == INTACT
     assert named_in(result.stderr) == damaged

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import os
+import re
+import shlex
 import shutil
 
 import pytest
@@ -65,9 +67,34 @@ def test_an_export_verifies_unless_a_log_is_missing(stopped, tmp_path):
     assert audit(stopped, f"verify {tmp_path}/whole").exit_code == 0
     shutil.rmtree(stopped / "nodes/0")
     exported = audit(stopped, f"export --output {tmp_path}/partial --json")
-    assert json.loads(exported.stdout)["missing_partitions"] == [0]
+    assert (exported.exit_code, json.loads(exported.stdout)["missing_partitions"]) == (5, [0])
+    assert "add --partition 1 --partition 2" in exported.stderr
+    chosen = audit(stopped, f"export --output {tmp_path}/chosen --partition 2 --json")
+    assert (chosen.exit_code, json.loads(chosen.stdout)["missing_partitions"]) == (0, [0, 1])
     assert audit(stopped, f"verify {tmp_path}/partial").exit_code == 5
     assert audit(stopped, "query --partition 0").exit_code == 5
+
+
+def test_a_query_without_a_log_prints_the_rest_and_a_command_that_succeeds(stopped):
+    shutil.rmtree(stopped / "nodes/0")
+    partial = audit(stopped, "query --operation KeyUpdate")
+    assert (partial.exit_code, partial.stdout.count("leaked")) == (5, 2)
+    again = CliRunner().invoke(mhsm, shlex.split(partial.stderr.rpartition("next: mhsm ")[2]))
+    assert (again.exit_code, again.stdout) == (0, partial.stdout)
+
+
+def test_an_export_is_verified_only_against_a_root_from_elsewhere(stopped, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    assert audit(stopped, "export --output export").exit_code == 0
+    on_a_laptop = audit(tmp_path / "none", "verify export --json")
+    assert (on_a_laptop.exit_code, json.loads(on_a_laptop.stdout)["ok"]) == (5, False)
+    shutil.copy(stopped / "pki/owner-root.crt", tmp_path)
+    for command in re.findall("next: mhsm (.*)", on_a_laptop.stderr):
+        assert CliRunner().invoke(mhsm, shlex.split(command)).exit_code == 0
+    assert "--owner-root" in on_a_laptop.stderr
+    assert "--integrity-only" in on_a_laptop.stderr
+    shutil.copy(stopped / "pki/platform-root.crt", stopped / "pki/owner-root.crt")  # now it is a forgery
+    assert audit(stopped, "verify export").exit_code == 6
 
 
 def test_what_cannot_be_read_is_named(stopped):

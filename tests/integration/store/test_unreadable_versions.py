@@ -110,14 +110,16 @@ def test_a_backup_names_the_version_and_restores_everything_else(
     hsm, client, administrator, versions, tmp_path
 ):
     at = ("--data-dir", str(hsm.directory))
-    created = mhsm("backup", "create", "--output", str(tmp_path / "backup"), "--json", *at)
+    created = mhsm("backup", "create", "--output", str(tmp_path / "backup"), "--json", *at, check=False)
     named = versions[1].removeprefix("keys/").replace("/versions", "")
     assert json.loads(created.stdout)["unreadable_versions"] == [named]
-    assert named in created.stderr
-    assert "unreadable.txt" in mhsm("backup", "check", "--from", str(tmp_path / "backup"), *at).stderr
+    assert (created.returncode, named in created.stderr) == (1, True)
+    checked = mhsm("backup", "check", "--from", str(tmp_path / "backup"), *at, check=False)
+    assert (checked.returncode, "unreadable.txt" in checked.stderr) == (1, True)
     assert count(hsm) == 1
     administrator.reset()
-    restored = mhsm("backup", "restore-key", "damaged", "--from", str(tmp_path / "backup"), *at)
+    restored = mhsm("backup", "restore-key", "damaged", "--from", str(tmp_path / "backup"), *at, check=False)
+    assert restored.returncode == 1
     assert f"warning: the backup lacks the material of {versions[1]}" in restored.stderr
     backups.restore(administrator, open_location(str(tmp_path / "backup")), lambda *_: None)
     assert_only_the_latest_version_fails(client, versions)
