@@ -8,7 +8,7 @@ from typing import Final
 
 import click
 
-from hsm_pool.cli.common.exit_codes import Failure
+from hsm_pool.cli.common.exit_codes import UNREACHABLE, Failure
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import errors_for_file, read_value
 from hsm_pool.cli.common.lazy import LazyGroup
@@ -130,7 +130,8 @@ def report_command(
 ) -> None:
     """Show the actions that each principal used, the narrowest roles for them, and its peak rate.
 
-    Requires the permission to read the audit log. See mhsm help access-report.
+    Requires the permission to read the audit log. If records are missing, the report is still written, and
+    the exit code is 5. See mhsm help access-report.
     """
     if common.as_json and form not in {None, "json"}:
         raise click.UsageError(f"--json and --format {form} cannot be combined")
@@ -148,3 +149,10 @@ def report_command(
         )
     delivery.write(report, form, exact=exact)
     delivery.enforce(report)
+    if report["incomplete"]:
+        raise Failure(
+            "the report is incomplete, so its roles may lack actions that a program needs",
+            "mhsm status\nif the missing records are old, pass a later --from",
+            UNREACHABLE,
+            definite=output is None,
+        )

@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import Any, Final, NoReturn
 
 import click
-from click.core import ParameterSource
 
 from hsm_pool.cli.backup import recovery_check
 from hsm_pool.cli.common import lost_access
@@ -29,12 +28,13 @@ from hsm_pool.cli.common.options import (
 from hsm_pool.cli.common.output import format_count
 from hsm_pool.cli.common.progress import progress_bars
 from hsm_pool.cli.common.prompts import confirmed
-from hsm_pool.cli.common.suggestions import quote
+from hsm_pool.cli.common.runner import failure_of
+from hsm_pool.cli.common.suggestions import command_line_with, quote
 from hsm_pool.cli.common.terminal import echo, warn
 from hsm_pool.cli.keys.key_output import resource
 from hsm_pool.client import backups, restore_advice
 from hsm_pool.client.builders import backup_calls
-from hsm_pool.client.connection import Connection, NoConnection, PoolElsewhere, PoolStarting
+from hsm_pool.client.connection import Connection, NoConnection
 from hsm_pool.client.locations import local_path, open_location
 from hsm_pool.client.pool import Pool
 from hsm_pool.common import effects
@@ -157,9 +157,6 @@ def check(
 
     The exit code is 1 if this pool is weaker than the backup's, if the backup has unreadable versions, or if
     a change of officers has superseded the --security-domain file.
-
-    If there is no pool yet, or it is not activated, --security-domain implies --offline. If the pool is
-    stopped, or --data-dir names no pool, the exit code is 5.
     """
     if offline:
         if domain_file is None:
@@ -169,20 +166,11 @@ def check(
     try:
         _check_in_pool(location, domain_file, common, accept_exceptions=accept_exceptions)
     except (NoConnection, NotActivated) as error:
-        if domain_file is None or isinstance(error, PoolStarting | PoolElsewhere):
-            raise
-        if isinstance(error, NoConnection) and not _has_no_pool_yet(common.data_dir):
-            warn("only a running pool can verify the manifest; for a partial check, add --offline")
-            raise
-        _check_without_pool(location, domain_file, common)
-
-
-def _has_no_pool_yet(directory: Path) -> bool:
-    """Return False for a stopped pool, and for a path that may be a mistyped one."""
-    if directory.is_dir():
-        return all(path.name == "lost+found" for path in directory.iterdir())
-    source = click.get_current_context().get_parameter_source("data_dir")
-    return source is ParameterSource.DEFAULT and not os.path.lexists(directory)
+        failure = failure_of(error)
+        if domain_file:
+            partial_check = f"for a partial check without a pool:\n{command_line_with('--offline')}"
+            failure.next_steps += "\n" + partial_check
+        raise failure from None
 
 
 def _check_without_pool(location: str, domain_file: Path, common: CommonOptions) -> None:

@@ -47,7 +47,7 @@ def of_pool(settings: PartitionSettings, state: State, domain_file: DomainFileId
         token_issuer=_token_issuer(settings),
         initial_administrators=sorted(set(settings.initial_administrators) - in_every_pool),
         attestation_authorities=[each.issuer for each in settings.added_authorities],
-        external_key_manager=settings.external_key_manager,
+        external_key_manager=settings.external_key_manager or "",
         # A development repository contains the root that the pool trusts.
         firmware_repository=bool(
             firmware and not Path(firmware.root_file).is_relative_to(firmware.repository)

@@ -47,6 +47,7 @@ from hsm_pool.partition.store import (
 from hsm_pool.partition.store.committer import Committer, Mutation
 from hsm_pool.partition.store.etcd_client import EtcdClient
 from hsm_pool.partition.store.sealing import PoolKeys, Tampered
+from mhsm.backup.v1.protections_pb2 import Protections
 from mhsm.record.v1 import record_pb2
 from security_domain.encoding import canonical
 
@@ -320,7 +321,10 @@ def _backup(keys: PoolKeys, records: list[model.Record]) -> None:
         digest=bytes(32), generation=1, sharing=2, required=3, officers=["a"]
     )
     origin = record_pb2.BackupOrigin(
-        format=1, protections={"name": protection}, domain_file=domain_file, facts={"purge_protection": True}
+        format=1,
+        protections={"name": protection},
+        domain_file=domain_file,
+        facts=Protections(purge_protection=True),
     )
     # One entry in each part, so that there are several parts and the order is kept.
     plaintexts = [

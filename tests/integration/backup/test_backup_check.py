@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import json
+import shlex
 from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
 
 from hsm_pool.cli import main
-from hsm_pool.node.provisioning.layout import NewPool, provision
 from tests.selection import full_only
 from tests.support.in_process.pool import InProcessPool
 from tests.support.running_pool import mhsm
@@ -36,19 +36,14 @@ def test_the_check_fails_for_a_changed_or_missing_part(api_pool: InProcessPool, 
     assert "part-00000 is missing" in missing.stderr
 
 
-@pytest.mark.parametrize("has_new_pool", [False, full_only(True)])
-def test_a_file_is_compared_with_a_backup_without_an_active_pool(
-    api_pool, make_api_pool, tmp_path, has_new_pool
-):
+def test_a_file_is_compared_with_a_backup_offline(api_pool, tmp_path):
     backup = tmp_path / "backup"
     mhsm("backup", "create", "--output", str(backup), "--data-dir", str(api_pool.directory))
-    directory = make_api_pool().directory if has_new_pool else tmp_path / "empty"
-    directory.mkdir(exist_ok=True)
 
     def check(**changes):
         file = tmp_path / "domain.json"
         file.write_text(json.dumps(json.loads(api_pool.file) | changes))
-        options = [f"--from={backup}", f"--security-domain={file}", f"--data-dir={directory}", "--json"]
+        options = [f"--from={backup}", f"--security-domain={file}", "--offline", "--json"]
         return CliRunner().invoke(main.mhsm, ["backup", "check", *options])
 
     matched = check()
@@ -65,26 +60,19 @@ def test_a_file_is_compared_with_a_backup_without_an_active_pool(
         assert message in result.stderr
 
 
-@pytest.mark.parametrize("offline", [False, True])
-def test_only_the_absence_of_any_pool_implies_the_partial_check(api_pool, tmp_path, offline):
+@pytest.mark.parametrize("has_new_pool", [False, full_only(True)])
+def test_without_an_active_pool_the_check_fails_and_prints_the_partial_one(
+    api_pool, make_api_pool, tmp_path, has_new_pool
+):
+    def run(*words):
+        return CliRunner().invoke(main.mhsm, words)
+
     backup = tmp_path / "backup"
-    CliRunner().invoke(
-        main.mhsm, ["backup", "create", f"--output={backup}", f"--data-dir={api_pool.directory}"]
-    )
+    run("backup", "create", f"--output={backup}", f"--data-dir={api_pool.directory}")
     (tmp_path / "domain.json").write_bytes(api_pool.file)
-    (tmp_path / "empty").mkdir()
-    provision(tmp_path / "home/mhsm", NewPool(True, 90, "etcd"))
-    cases = [
-        ({"XDG_STATE_HOME": "empty"}, 0),
-        ({"XDG_STATE_HOME": "home"}, 5),
-        ({"MHSM_DATA_DIR": "empty"}, 0),
-        ({"MHSM_DATA_DIR": "home/mhsm"}, 5),
-        ({"MHSM_DATA_DIR": "mistyped"}, 5),
-        ({"MHSM_DATA_DIR": "backup"}, 5),
-    ]
-    command = ["backup", "check", f"--from={backup}", *["--offline"] * offline]
-    for variables, code in cases:
-        env = {"MHSM_DATA_DIR": None} | {name: str(tmp_path / path) for name, path in variables.items()}
-        done = CliRunner().invoke(main.mhsm, [*command, f"--security-domain={tmp_path}/domain.json"], env=env)
-        assert done.exit_code == (0 if offline else code), (variables, done.stderr)
-    assert CliRunner().invoke(main.mhsm, command, env=env).exit_code == (2 if offline else 5)
+    directory = make_api_pool().directory if has_new_pool else tmp_path / "none"
+    command = ("backup", "check", f"--from={backup}")
+    failed = run(*command, f"--security-domain={tmp_path}/domain.json", f"--data-dir={directory}")
+    assert failed.exit_code == (3 if has_new_pool else 5)
+    assert run(*shlex.split(failed.stderr.rpartition("next: mhsm ")[2])).exit_code == 0
+    assert run(*command, "--offline").exit_code == 2

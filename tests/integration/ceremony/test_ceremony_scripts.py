@@ -120,7 +120,7 @@ def test_a_file_of_the_wrong_kind_is_named(lost):
         UPLOAD.replace("attempt.json", "new"),
         "security-domain submit-share --attempt attempt.json --submission submission",
         "security-domain check-share --security-domain security-domain.json --officer-key officers/0.key",
-        "backup check --from backup --security-domain security-domain.json",
+        "backup check --from backup --security-domain security-domain.json --offline",
     ):
         for right, wrong in itertools.product(kinds.keys() & command.split(), kinds):
             if kinds[wrong] is not kinds[right]:

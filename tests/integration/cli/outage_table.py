@@ -107,7 +107,7 @@ _ADMINISTRATION = [
     Step(f"mhsm role assignment delete {_GUID}"),
     Step("mhsm role definition delete {case}"),
     Step("mhsm role delay 0s"),
-    Step("mhsm access report", 0, _NAMED),
+    Step("mhsm access report", 5, _NAMED),
     Step("mhsm apply seed.yaml"),
     Step("mhsm vault create {case}"),
     Step("mhsm vault failover {case}"),

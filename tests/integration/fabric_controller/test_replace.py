@@ -162,7 +162,7 @@ def test_a_lost_audit_log_fails_verification_until_declared_lost(pool: RunningPo
     output = mhsm("audit", "verify", "--known-lost", lost["log"], "--data-dir", str(pool.directory))
     assert f"known gap: log {lost['log']} was deleted or replaced" in output.stdout
     assert verify(pool, "--known-lost", "0" * 32)[0] == 6, "another id excuses nothing"
-    access = mhsm("access", "report", "--json", "--data-dir", str(pool.directory))
+    access = mhsm("access", "report", "--json", "--data-dir", str(pool.directory), check=False)
     (gap,) = json.loads(access.stdout)["incomplete"]
     assert f"the log of partition {DEAD} has no records before" in gap
 

@@ -56,7 +56,7 @@ def test_commands_and_reports_cover_both_regions(extended_pool, tmp_path):
     program = ("--", sys.executable, "-c", PROGRAM)
     assert "1 Azure compatibility finding" in mhsm("run", "--data-dir", str(first), *program, cwd=ROOT).stderr
     assert len(json.loads(run(first, "compat report --check --json", 1))["findings"]) == 1
-    access = run(first, "access report")
+    access = run(first, "access report", 5)
     assert "development" in access
     assert "the stopped region" in access
     assert "this region is stopped" in run(first, "key list", 1)
@@ -90,7 +90,7 @@ def test_commands_and_reports_cover_both_regions(extended_pool, tmp_path):
     lost = run(first, f"region lose {REGION} --yes")
     assert lost.startswith(f"1 change lost with {REGION}\n")
     assert f"next: mhsm region start {REGION}" in lost
-    assert "was lost with its logs" in run(first, "access report")
+    assert "was lost with its logs" in run(first, "access report", 5)
     refilled = json.loads(run(first, f"region start {REGION} --json"))
     assert refilled["link_failure"] == ""
     assert [item["lag_seconds"] for item in refilled["regions"]] == [360, 360]

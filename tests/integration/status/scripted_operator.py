@@ -204,7 +204,10 @@ class Operator:
 
     def _back_up(self, code, steps):
         shutil.rmtree(self._site.home / "DIRECTORY", ignore_errors=True)
-        self._run(steps[0])
+        if code == "UNREADABLE_VERSIONS":  # the backup names them, and fails because it lacks them
+            assert "lacks their material" in self._execute(steps[0]).stderr
+        else:
+            self._run(steps[0])
         if code == "CANNOT_REPLACE":
             return Ending.BACKUP
         return self._tasks[code](steps)

@@ -129,10 +129,12 @@ def test_groups_inherited_scopes_and_a_second_hsm(make_pool, officers, capsys):
     mhsm(*shlex.split(remedy.removeprefix("next: mhsm ")))
     assert second.alice.call("GET", f"{SECOND}/deletedkeys").status == 200
     second.complete("DELETE", second.url)
-    assert json.loads(mhsm(*command).stdout)["incomplete"][0].startswith("secondhsm: the logs could not")
+    incomplete = mhsm(*command, check=False)
+    assert incomplete.returncode == 5
+    assert json.loads(incomplete.stdout)["incomplete"][0].startswith("secondhsm: the logs could not")
     assert json.loads(mhsm(*command, "--from=2999-01-01").stdout)["incomplete"] == []
     second.complete("POST", f"{second.owner.subscription}{DELETED}/purge")
-    (gap,) = json.loads(mhsm(*command).stdout)["incomplete"]
+    (gap,) = json.loads(mhsm(*command, check=False).stdout)["incomplete"]
     assert gap.startswith("a Managed HSM was purged with its logs")
     assert json.loads(mhsm(*command, "--from=2999-01-01").stdout)["incomplete"] == []
     pool.down()
