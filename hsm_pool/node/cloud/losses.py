@@ -25,6 +25,7 @@ from hsm_pool.common.files.regular_files import read_regular_file
 from hsm_pool.common.guids import GUID
 from hsm_pool.data_directory import cloud_settings, nested_pools, node_settings
 from hsm_pool.data_directory.pool_files import ADMISSION_POLICY, DirectoryRefused
+from hsm_pool.data_directory.purge_protection import is_purge_protection_requested
 from hsm_pool.node.cloud.extension import Extension
 from hsm_pool.node.files import inventory, table
 
@@ -125,7 +126,7 @@ def default_cloud_settings(directory: Path) -> cloud_settings.CloudSettings:
 def _find_resources(directory: Path, hsm_name: str, resources: state.Resources) -> None:
     """List the pools that exist, so that the supervisor deletes no region and opens no firewall."""
     resources.first_pool_network = network_of(directory)
-    resources.first_pool_purge_protection = _is_protected(directory)
+    resources.first_pool_purge_protection = is_purge_protection_requested(directory)
     resources.first_pool_extension = _extension(directory, hsm_name)
     for name in table.existing(directory, ["hsms/*/pool.json"]):
         pool = (directory / name).parent
@@ -139,14 +140,10 @@ def _find_resources(directory: Path, hsm_name: str, resources: state.Resources) 
             created_at=int((directory / name).stat().st_mtime),
             administrators=tuple(filter(GUID.fullmatch, partition.initial_administrators)),
             retention_days=partition.recoverable_days,
-            purge_protection=partition.purge_protection or _is_protected(pool),
+            purge_protection=partition.purge_protection or is_purge_protection_requested(pool),
             written=network_of(pool),
             extension=_extension(directory, pool.name),
         )
-
-
-def _is_protected(pool: Path) -> bool:
-    return any(table.existing(pool, [f"nodes/N/{cloud_identity.PURGE_PROTECTION_FILE}"]))
 
 
 def _extension(directory: Path, hsm_name: str) -> state.Extension | None:

@@ -53,6 +53,9 @@ def test_commands_and_reports_cover_both_regions(extended_pool, tmp_path):
     assert "line 1" in run(first, f"apply {tmp_path}/other.yaml", 1)
 
     run(first, f"region stop {primary}")
+    (tmp_path / "later.yaml").write_text("keys: {later: EC}")
+    assert "the seed was not applied" in run(first, f"up --seed-file {tmp_path}/later.yaml", 5)
+    run(first, "up")
     program = ("--", sys.executable, "-c", PROGRAM)
     assert "1 Azure compatibility finding" in mhsm("run", "--data-dir", str(first), *program, cwd=ROOT).stderr
     assert len(json.loads(run(first, "compat report --check --json", 1))["findings"]) == 1

@@ -6,6 +6,7 @@ import os
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from hsm_pool.common.azure.cloud_identity import PURGE_PROTECTION_FILE
 from hsm_pool.common.files.atomic_write import remove_durably, write_atomically
 from hsm_pool.common.files.regular_files import read_own_file, set_file_owner
 from hsm_pool.common.network import metrics_address
@@ -27,6 +28,7 @@ _IN_FIRST_POOL: Final = (
     f"nodes/N/{node_settings.PARTITION_FILE}",
     f"nodes/N/pki/{metrics_address.FILE}",
     "nodes/N/firmware/root.json",
+    f"nodes/N/{PURGE_PROTECTION_FILE}",
     f"token-issuer/{development_client.CLIENT_ID_FILE}",
     table.CLIENT_SECRET,
     f"clients/{PAYMENT_HOST}.crt",

@@ -9,6 +9,7 @@ import shlex
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -21,7 +22,8 @@ from hsm_pool.cli.pool.up.pool_settings import Write
 from hsm_pool.cli.pool.up.settings_snapshot import SettingsSnapshot
 from hsm_pool.cli.pool.up.up_options import PaymentOptions, PoolOptions
 from hsm_pool.common import effects
-from hsm_pool.data_directory import cloud_settings, pool_files
+from hsm_pool.data_directory import cloud_settings, node_settings, pool_files
+from hsm_pool.data_directory.purge_protection import is_purge_protection_requested, request_purge_protection
 from hsm_pool.errors import InvalidField
 from hsm_pool.node.files import damage, table
 from hsm_pool.node.process_control.process_facts import supervisor_process_id
@@ -79,6 +81,8 @@ def plan(directory: Path, request: Request, losses: Losses, *, created: bool = F
         writes += pool_settings.plan_options(directory, request.pool, request.explicit, nested)
         if "auto_heal" in request.explicit:
             writes += pool_settings.plan_auto_heal(directory, nested, enabled=request.pool.auto_heal)
+        if request.pool.purge_protection and not _has_purge_protection(directory):
+            writes.append(partial(_protect_from_purges, directory))
     used_ports = chosen_ports.check(directory, request.ports, cloud)
     writes += pool_settings.plan_cloud_options(directory, request.cloud, cloud)
     writes += pool_settings.plan_payment_options(directory, request.payment, used_ports)
@@ -121,6 +125,16 @@ def applied(directory: Path, losses: Losses, writes: Sequence[Write]) -> Iterato
             effects.reset(has_changed=had_changed)
             warn("the start failed, so the previous settings were restored; repeat the options that you need")
         raise
+
+
+def _has_purge_protection(directory: Path) -> bool:
+    return is_purge_protection_requested(directory) or node_settings.partitions(directory)[0].purge_protection
+
+
+def _protect_from_purges(directory: Path) -> None:
+    """The partitions notice the request before their next purge, so the pool may be running."""
+    effects.record_change()
+    request_purge_protection(directory)
 
 
 def _check_admission_policy(directory: Path) -> None:

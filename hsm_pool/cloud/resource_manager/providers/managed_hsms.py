@@ -401,7 +401,10 @@ class ManagedHsms:
         return hsm.instance_id == self._first_pool.instance_id
 
     def _running(self, resources: Resources) -> list[ManagedHsm]:
-        protected = self._first_pool.purge_protection or resources.first_pool_purge_protection
+        route = _route(self._first_pool, self._read_routes())  # it also shows mhsm up --purge-protection
+        protected = any(
+            (self._first_pool.purge_protection, resources.first_pool_purge_protection, route.purge_protection)
+        )
         written = {**resources.first_pool_network, system_data.FIELD: resources.first_pool_system_data}
         if resources.first_pool_identity:
             written["identity"] = resources.first_pool_identity
