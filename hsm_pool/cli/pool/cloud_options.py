@@ -14,7 +14,7 @@ from click.core import ParameterSource
 from hsm_pool import limits
 from hsm_pool.cli.common.exit_codes import UNREACHABLE, fail
 from hsm_pool.cli.common.options import EXISTING_FILE, Decorator, combine
-from hsm_pool.cli.common.terminal import echo, warn
+from hsm_pool.cli.common.terminal import echo
 from hsm_pool.client.connection import Connection, GatewayConnection, NotAClientDirectory, load_running
 from hsm_pool.client.waiting import attempts
 from hsm_pool.common.azure import microsoft_applications
@@ -214,8 +214,8 @@ def refuse_hosted(directory: Path) -> None:
         fail(f"this pool starts and stops with the pool in {first}", "run the command with that --data-dir")
 
 
-def await_hosted_pools(directory: Path, first_pool_name: str, timeout_seconds: int) -> None:
-    """Wait for the Managed HSMs that Resource Manager created, and warn of each that does not start."""
+def await_hosted_pools(directory: Path, first_pool_name: str, timeout_seconds: int) -> str:
+    """Wait for the Managed HSMs that Resource Manager created. Describe those that did not start, if any."""
     from hsm_pool.cloud.routing import routes  # only a pool with a gateway needs the cloud
 
     announced = False
@@ -230,7 +230,8 @@ def await_hosted_pools(directory: Path, first_pool_name: str, timeout_seconds: i
         if not announced:
             announced = True
             echo(f"waiting for the other Managed HSMs: {', '.join(starting)}", err=True)
-    for name, status in others.items():
-        if status in {"starting", "failed"}:
-            log = cloud_settings.hosted_directory(directory, name).with_name(f"{name}.log")
-            warn(f"the Managed HSM {name} has not started; see {log}")
+    return "; ".join(
+        f"the Managed HSM {name} has not started: see {cloud_settings.hosted_directory(directory, name)}.log"
+        for name, status in others.items()
+        if status in {"starting", "failed"}
+    )

@@ -20,13 +20,14 @@ from hsm_pool.cli.main import mhsm
 from hsm_pool.client import backups, restore_advice
 from hsm_pool.client.builders import backup_calls
 from hsm_pool.client.locations import open_location
+from hsm_pool.cloud.client import CloudClient
 from hsm_pool.cloud.process import backup_work
 from hsm_pool.cloud.resource_manager import policy_catalog
 from hsm_pool.common import settings
 from hsm_pool.common.azure.azure_policy.object_rules import OBJECT_DEFINITIONS
 from hsm_pool.common.azure.azure_policy.pool_policy import PoolPolicy, ScopedRules
 from hsm_pool.common.azure.firewall import Firewall
-from hsm_pool.errors import BackupRefused
+from hsm_pool.errors import BackupRefused, PurgeProtected
 from hsm_pool.node.provisioning.layout import ExternalIssuer, NewPool, provision
 from hsm_pool.partition.attestation import admission_policy
 from hsm_pool.partition.backup import comparison, origins, protections
@@ -36,6 +37,7 @@ from hsm_pool.partition.runtime import activation
 from hsm_pool.partition.services.admin.backups import Backups
 from mhsm.backup.v1.protections_pb2 import Protections
 from security_domain import domain
+from tests.support import running_pool
 
 pytestmark = pytest.mark.slow
 DAYS_LEFT = OBJECT_DEFINITIONS["ad27588c-0198-4c84-81ef-08efd0274653"]
@@ -337,3 +339,39 @@ def test_an_azure_job_has_the_same_exceptions_as_details_and_notices(lost, new, 
         line.partition(";")[0] for line in warnings(checked)
     ]
     assert all(notice.endswith(line) for notice, line in zip(notices, details, strict=True))
+
+
+@pytest.mark.pool
+@pytest.mark.full
+def test_the_printed_command_turns_on_purge_protection_in_a_running_pool(lost, make_pool, officers):
+    pool = make_pool()
+    with pool.client("administrator") as client:
+        ceremony = client.init_recovery(0, lost.file)
+        for officer in officers[:2]:
+            client.submit_share(0, ceremony.attempt_id, pool.submission(officer, ceremony))
+    pool.await_states(["SERVING"] * 3)
+    restore = (
+        "backup",
+        "restore",
+        f"--from={lost.saved / 'before'}",
+        "--yes",
+        f"--data-dir={pool.directory}",
+    )
+    rejected = running_pool.mhsm(*restore, check=False)
+    (exception,) = warnings(rejected)
+    assert rejected.returncode == 1
+    running_pool.mhsm(*shlex.split(exception.partition("run: mhsm ")[2]))
+    assert warnings(running_pool.mhsm(*restore)) == []
+    with pool.client() as client:
+        client.create_key("ledger", key_type="EC", curve="P-256")
+        client.delete_key("ledger")
+        with pytest.raises(PurgeProtected):
+            client.purge_deleted_key("ledger")
+    cloud = CloudClient.of_principal(pool.connection, "development")
+    subscription = f"/subscriptions/{pool.connection.gateway.subscription_id}"
+    hsms = f"{subscription}/providers/Microsoft.KeyVault/managedHSMs?api-version=2023-07-01"
+    running_pool.until(
+        lambda: cloud.call("GET", hsms)["value"][0]["properties"]["enablePurgeProtection"],
+        60,
+        "Resource Manager shows the protection",
+    )

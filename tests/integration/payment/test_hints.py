@@ -13,6 +13,7 @@ from hsm_pool.cli.backup import backup_commands
 from hsm_pool.cli.common.options import CommonOptions
 from hsm_pool.cli.payment import ceremony_commands, send_command
 from hsm_pool.cli.payment.payment_commands import payment_group
+from mhsm.backup.v1.backup_pb2 import CheckRestoreResponse
 from mhsm.payment.v1 import payment_pb2 as pb
 
 
@@ -77,7 +78,7 @@ def test_a_restore_mentions_lmks_if_they_can_matter(tmp_path, has_payment, sourc
         pool = connect.return_value.__enter__.return_value
         pool.connection.payment = has_payment
         pool.connection.pool_id = "this"
-        backups.check.return_value.keys = 2
+        backups.check.return_value = CheckRestoreResponse(keys=2)
         backups.manifest_of.return_value = json.dumps(manifest).encode()
         arguments = ["backup", "restore", "--yes", "--from", "backup", "--data-dir", str(tmp_path)]
         result = CliRunner().invoke(click.Group("mhsm", [backup_commands.backup_group]), arguments)

@@ -120,7 +120,7 @@ def test_a_backup_names_the_version_and_restores_everything_else(
     administrator.reset()
     restored = mhsm("backup", "restore-key", "damaged", "--from", str(tmp_path / "backup"), *at, check=False)
     assert restored.returncode == 1
-    assert f"warning: the backup lacks the material of {versions[1]}" in restored.stderr
+    assert f"the backup lacks the material of {versions[1]}" in restored.stderr
     backups.restore(administrator, open_location(str(tmp_path / "backup")), lambda *_: None)
     assert_only_the_latest_version_fails(client, versions)
     with pytest.raises(VersionUnreadable):

@@ -170,21 +170,21 @@ def up(
                 _report_outage(directory, start, states)
             with _starting(start, as_json=as_json):
                 start.await_cloud()
-            _await_other_pools(directory, start_timeout, is_stopped=is_stopped)
+            not_started = _await_other_pools(directory, start_timeout, is_stopped=is_stopped)
             if seed and not is_stopped:
                 apply_command.apply_at_start(load_connection(directory), seed, as_json=as_json)
             if export_ca:
                 _export_ca_certificates(directory, export_ca)
         if (keys := issuer_key_cache.status(directory)) and (keys["error"] or not keys["fetched_at"]):
             echo(issuer_key_cache.describe(keys), err=True)
-        if start.node_failure:
-            _report_undone(start, start.node_failure, "the other two partitions are running\nmhsm status")
+        _report_undone(start, start.node_failure, "the other two partitions are running\nmhsm status")
         from hsm_pool.cli.pool.up import up_report
 
         up_report.report_started(directory, states, start, recovery_fields, created=created, as_json=as_json)
         if seed and is_stopped:
             steps = "start that region, and run this command again\nmhsm region status"
             _report_undone(start, "the seed was not applied, because the primary region is stopped", steps)
+        _report_undone(start, not_started, "the pool is running; repair that Managed HSM, or delete it")
 
 
 def _announce_changed_defaults(directory: Path, start: pool_start.PoolStart) -> None:
@@ -241,19 +241,23 @@ def _fail_unless_attached(start: pool_start.PoolStart, failure: Failure) -> None
     failure.show()  # an error would stop the pool, which a repair needs
 
 
-def _await_other_pools(directory: Path, timeout_seconds: int, *, is_stopped: bool) -> None:
+def _await_other_pools(directory: Path, timeout_seconds: int, *, is_stopped: bool) -> str:
+    """Return a description of the other Managed HSMs that did not start, or ""."""
     connection = load_connection(directory)
-    if connection.gateway:
-        cloud_options.await_hosted_pools(directory, connection.gateway.hsm_name, timeout_seconds)
-        if not is_stopped:
-            apply_command.remove_leftover_exclusions(connection)
+    if not connection.gateway:
+        return ""
+    not_started = cloud_options.await_hosted_pools(directory, connection.gateway.hsm_name, timeout_seconds)
+    if not is_stopped:
+        apply_command.remove_leftover_exclusions(connection)
+    return not_started
 
 
-def _report_undone(start: pool_start.PoolStart, why: str, next_steps: str) -> None:
-    """Exit because a part of the start was not done. The rest of the pool keeps running."""
-    if not start.attached:
+def _report_undone(start: pool_start.PoolStart, why: str | None, next_steps: str) -> None:
+    """Exit if ``why`` names a part of the start that was not done. The rest of the pool keeps running."""
+    if why and start.attached:  # an error would stop a foreground pool, such as the container's
+        warn(why)
+    elif why:
         fail(why, next_steps, UNREACHABLE)
-    warn(why)  # an error would stop a foreground pool, such as the container's
 
 
 def _chosen_credentials(
