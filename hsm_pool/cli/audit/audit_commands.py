@@ -438,7 +438,7 @@ def _locate_logs(directory: Path) -> tuple[str, dict[int, Path], Path, list[str]
                 "verify the running pool instead\nmhsm audit verify --data-dir DIRECTORY\n"
                 "if the pool is lost, export this machine's log, and verify the export\n"
                 f"mhsm audit export --data-dir {quote(directory)} --output EXPORT "
-                f"--partition {document['machine'] or 0}",
+                f"--partition {quote(document['machine'] or 0)}",
             )
         logs = {index: _audit_directory(directory, index) for index in _PARTITIONS}
         return pool_id, logs, root_file(directory), [], []

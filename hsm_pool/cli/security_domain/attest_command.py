@@ -81,7 +81,7 @@ def attest(
         content = [{"partition": index, **encode(evidence)} for index, evidence in by_partition.items()]
         write_new(output, json.dumps({"evidence": content}, indent=2).encode() + b"\n", 0o644)
     missing = [index for index in selected if index not in by_partition]
-    only = "" if partition is None else f" --partition {partition}"
+    option = "" if partition is None else f" --partition {partition}"
     common.report(
         {
             "verified": not missing,
@@ -106,7 +106,7 @@ def attest(
                 for line in _lines(claims, anchors.firmware_versions.get(claims.measurement))
             ),
         ],
-        next_steps=f"mhsm attest --verify {quote(output)} --nonce {nonce.hex()}{only}" if output else "",
+        next_steps=f"mhsm attest --verify {quote(output)} --nonce {nonce.hex()}{option}" if output else "",
     )
     if evidence_file and missing:
         fail(
