@@ -415,6 +415,7 @@ def test_backups_and_ceremony_records_anchor_the_logs(pool: RunningPool, tmp_pat
 
     until(held, 60, "a ceremony with the checkpoints of all three logs")
     mhsm("ceremony", "verify", str(record), *directory)
+    assert mhsm("ceremony", "verify", str(record), f"--data-dir={tmp_path}", check=False).returncode == 5
     output = tmp_path / "export"
     mhsm("audit", "export", "--output", str(output), *directory)
     for anchor in (manifest, record):
