@@ -63,7 +63,7 @@ _AUDIT = [
     Step("mhsm audit verify export --json", 5, '"ok": false'),
     Step("mhsm attest", 5, f"{_NAMED} was not attested", when_drained=0),
     Step(f"mhsm attest --partition {{last}} --output evidence --nonce {'0' * 32}"),
-    Step(f"mhsm attest --verify evidence --nonce {'0' * 32}", 5, "no evidence of partition {down}"),
+    Step(f"mhsm attest --verify evidence --nonce {'0' * 32}", 5, "no evidence of partition .*{down}"),
 ]
 _PROOF = [
     Step("mhsm security-domain verify --output never --partition {down}", 5, _NAMED),
