@@ -14,6 +14,7 @@ from typing import Final
 from hsm_pool import limits
 from hsm_pool.client.connection import Connection, default_data_directory
 from hsm_pool.common import durations
+from hsm_pool.common.azure.strictness import Strictness
 from hsm_pool.data_directory.cloud_settings import DEFAULT_NAME
 from mhsm.backup.v1.backup_pb2 import RestoreReview
 from mhsm.backup.v1.protections_pb2 import Protections
@@ -95,7 +96,7 @@ _SETTINGS: Final[dict[str, tuple[str, Callable[[Protections], object]]]] = {
     "purge_protection": ("purge protection", lambda facts: _yes_or_no(facts.purge_protection)),
     "recoverable_days": ("retention of deleted keys in days", lambda facts: facts.recoverable_days),
     "key_limits": ("key limits", _key_limits),
-    "strict_mode": ("strict mode", _strict_mode),
+    "strict_mode": ("enforcement of the default rules", _strict_mode),
     "payment_hsm": ("Payment HSM", _payment_hsm),
     "testing": ("test controls", lambda facts: _yes_or_no(facts.testing)),
     "clock_offset_ms": ("test clock", lambda facts: f"{durations.format_ms(facts.clock_offset_ms)} ahead"),
@@ -172,7 +173,7 @@ def _creation_options(backup: Protections) -> list[str]:
     for option, (value, default) in values.items():
         words += [option, str(value)] if value != default else []
     words += _repeated("--administrator", backup.initial_administrators)
-    return [*words, *(_strict_options(backup) if backup.HasField("strict_mode") else [])]
+    return [*words, *_repeated("--strict-except", backup.strict_mode.relaxed_rules)]
 
 
 def _one_machine_options(backup: Protections, connection: Connection) -> list[str]:
@@ -182,10 +183,6 @@ def _one_machine_options(backup: Protections, connection: Connection) -> list[st
     if backup.HasField("payment_hsm"):
         words += ["--payment", "--payment-pin-failures-max", str(backup.payment_hsm.pin_failures_max)]
     return words
-
-
-def _strict_options(backup: Protections) -> list[str]:
-    return _repeated("--strict-except", backup.strict_mode.relaxed_rules) or ["--strict"]
 
 
 def _repeated(option: str, values: Iterable[str]) -> list[str]:
@@ -233,7 +230,9 @@ class _Remedies:
             case "purge_protection":
                 return self._on_machines(f"mhsm up --purge-protection{self._machine_directory}")
             case "strict_mode":
-                return self._restart(*_strict_options(backup))
+                return self._restart(
+                    *Strictness(exceptions=tuple(backup.strict_mode.relaxed_rules)).arguments()
+                )
             case "payment_hsm":
                 return self._restart(*self._payment_options())
             case "clock_offset_ms":

@@ -169,4 +169,6 @@ def test_the_settings_of_1_9_convert_to_the_same_facts(program_of, tmp_path, cho
     for old, new in zip(converted.policy_assignments, current.policy_assignments, strict=True):
         assert new.definition in old.stored_command
         old.stored_command, old.definition, old.parameters = "", new.definition, new.parameters
+    if not partition.strict:  # release 1.9 enforced no rule by default
+        current.ClearField("strict_mode")
     assert converted == current

@@ -25,8 +25,8 @@ RELEASE_SIGNER_FILE: Final = "cloud-release.pem"
 """The RSA certificate for the same names that signs key releases, its private key, and its CA's certificate.
 """
 PURGE_PROTECTION_FILE: Final = "enable-purge-protection"
-"""An empty file in a node's directory, which the supervisor creates when purge protection is enabled through
-Resource Manager. Resource Manager has no role in a Managed HSM, and this file can request nothing else.
+"""An empty file in a node's directory, which is created when ``mhsm up`` or Resource Manager enables purge
+protection in an existing pool. Neither needs a role in the pool, and this file can request nothing else.
 """
 
 

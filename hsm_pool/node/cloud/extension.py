@@ -21,11 +21,11 @@ from hsm_pool.common.files.atomic_write import write_atomically
 from hsm_pool.common.held_faults import must_stay_dead
 from hsm_pool.common.process import interpreter
 from hsm_pool.data_directory import nested_pools
+from hsm_pool.data_directory.purge_protection import request_purge_protection
 from hsm_pool.node.cloud.hosted_pools import (
     BACKOFF_SECONDS,
     HostedPool,
     delete_pool,
-    request_purge_protection,
 )
 from hsm_pool.node.process_control import partition_states, users
 from hsm_pool.node.process_control.processes import Child, RunAs

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import shutil
 import time
 from collections.abc import Sequence
@@ -12,9 +11,8 @@ from typing import Final
 
 from hsm_pool.client import region_files
 from hsm_pool.cloud.routing import routes
-from hsm_pool.common.azure.cloud_identity import PURGE_PROTECTION_FILE
 from hsm_pool.data_directory import nested_pools, node_settings
-from hsm_pool.data_directory.pool_files import DirectoryRefused, node_directory
+from hsm_pool.data_directory.pool_files import DirectoryRefused
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.process_control import partition_states
 from hsm_pool.node.process_control.processes import Child
@@ -124,15 +122,6 @@ class HostedPool:
         elif time.monotonic() > self.kill_at:
             process.kill()
         return False
-
-
-def request_purge_protection(directory: Path) -> bool:
-    """Tell each partition of a pool to enforce purge protection. Return False if it has no nodes yet."""
-    nodes = [node for index in range(PARTITIONS) if (node := node_directory(directory, index)).is_dir()]
-    for node in nodes:
-        with suppress(FileExistsError):  # O_EXCL follows no link, which the node's user could have created
-            os.close(os.open(node / PURGE_PROTECTION_FILE, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o644))
-    return bool(nodes)
 
 
 def delete_pool(directory: Path) -> None:

@@ -30,6 +30,7 @@ from hsm_pool.common.process import interpreter
 from hsm_pool.common.settings import PartitionSettings, TokenIssuerSettings
 from hsm_pool.data_directory import cloud_settings
 from hsm_pool.data_directory.issuer_files import tenant_id_of
+from hsm_pool.data_directory.purge_protection import is_purge_protection_requested, request_purge_protection
 from hsm_pool.node.cloud import cloud_certificates
 from hsm_pool.node.cloud.extension import Extension
 from hsm_pool.node.cloud.firewall_files import FirewallFiles
@@ -39,7 +40,6 @@ from hsm_pool.node.cloud.hosted_pools import (
     Observer,
     delete_pool,
     partition_ports,
-    request_purge_protection,
 )
 from hsm_pool.node.cloud.policy_copies import PolicyCopies
 from hsm_pool.node.process_control.processes import Child, RunAs
@@ -187,9 +187,9 @@ class LocalCloud:
         self._read_wanted()
         hsms = {name: self._reconcile_one(name, hsm) for name, hsm in self._wanted.hsms.items()}
         first = self._routes.first_pool
-        protected = first.purge_protection or (
-            self._wanted.first_pool_purge_protection and request_purge_protection(self._directory)
-        )
+        if self._wanted.first_pool_purge_protection:
+            request_purge_protection(self._directory)
+        protected = first.purge_protection or is_purge_protection_requested(self._directory)
         route = routes.HsmRoute(
             self._observer.status(),
             first.port,

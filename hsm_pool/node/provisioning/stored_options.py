@@ -83,11 +83,6 @@ class _Stored:
 
 _FIXED: Final[dict[str, tuple[str, str, Callable[[_Stored], Any]]]] = {
     "attended": ("--attended", "unattended", lambda stored: stored.pool["attended"]),
-    "purge_protection": (
-        "--purge-protection",
-        "without it",
-        lambda stored: stored.partitions[0]["purge_protection"],
-    ),
     "testing": ("--testing", "without it", lambda stored: stored.partitions[0].get("testing", False)),
     "recoverable_days": (
         "--recoverable-days",

@@ -48,17 +48,16 @@ class Review:
 
 
 def access_settings(
-    settings: PartitionSettings, *, with_paths: bool = True, copies: Mapping[str, str] | None = None
+    settings: PartitionSettings, *, copies: Mapping[str, str] | None = None
 ) -> dict[str, str]:
     """Describe a partition's settings that affect access, without anything that differs between nodes.
 
-    A backup omits the paths, because a pool that is moved, or runs on three machines, has several.
     ``copies`` maps paths to those that replace them in a recovered pool.
     """
 
     def keys_from(location: str, prefix: str) -> str:
         location = node_paths.original_of(location, node_paths.copies_directory(settings))
-        return f"{prefix} with keys from {describe_location(location, copies)}" if with_paths else ""
+        return f"{prefix} with keys from {describe_location(location, copies)}"
 
     issuer = NONE
     if settings.has_development_issuer:
@@ -67,7 +66,7 @@ def access_settings(
         issuer = f"{tokens.issuer} for {tokens.audience}{keys_from(tokens.keys, ',')}"
     repository = NONE
     if settings.firmware:
-        repository = describe_location(settings.firmware.repository, copies) if with_paths else "the owner's"
+        repository = describe_location(settings.firmware.repository, copies)
     return {
         "attended": "yes" if settings.sealing == "none" else "no (the keys are sealed on the disks)",
         "token issuer": issuer,

@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Final
 
+from hsm_pool.partition.backup.protections import strict_mode_without
 from mhsm.backup.v1.protections_pb2 import Protections
 from mhsm.record.v1.record_pb2 import BackupOrigin, DomainFileIdentity, Protection
 
@@ -59,7 +60,7 @@ def _of_release_1_9(origin: BackupOrigin) -> Protections:
             Protections.TokenIssuer(issuer=issuer if separator else "", audience=audience)
         )
     if stored["strict mode"].level:
-        facts.strict_mode.CopyFrom(Protections.StrictMode(relaxed_rules=stored["strict mode"].grants))
+        facts.strict_mode.CopyFrom(strict_mode_without(stored["strict mode"].grants))
     for text in stored["Payment HSM"].grants:
         facts.payment_hsm.has_plain_port = "without TLS" in text
         facts.payment_hsm.pin_failures_max = int(_NUMBER.findall(text)[0])

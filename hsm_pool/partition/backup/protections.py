@@ -5,13 +5,14 @@ from __future__ import annotations
 import hashlib
 import json
 import os
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from pathlib import Path
 
 from hsm_pool import limits
-from hsm_pool.common.azure import cloud_identity, firewall, firewall_file
+from hsm_pool.common.azure import cloud_identity, firewall, firewall_file, strictness
 from hsm_pool.common.azure.azure_policy import pool_policy
 from hsm_pool.common.azure.azure_policy.pool_policy import PoolPolicy
+from hsm_pool.common.azure.compat_rules import RULES
 from hsm_pool.common.azure.resource_ids import SUBSCRIPTION_KEY
 from hsm_pool.common.settings import PartitionSettings
 from hsm_pool.errors import InvalidField
@@ -80,7 +81,14 @@ def _token_issuer(settings: PartitionSettings) -> Protections.TokenIssuer | None
 
 
 def _strict_mode(settings: PartitionSettings) -> Protections.StrictMode | None:
-    return Protections.StrictMode(relaxed_rules=settings.strict_except) if settings.strict else None
+    enforced = strictness.enforced_rules(settings)
+    return strict_mode_without(set(RULES) - set(enforced)) if enforced else None
+
+
+def strict_mode_without(rules: Collection[str]) -> Protections.StrictMode:
+    """Only the rules that every pool enforces by default are protections. Throttling, for one, is not."""
+    by_default = strictness.Strictness().enforced(testing=False)
+    return Protections.StrictMode(relaxed_rules=[name for name in by_default if name in rules])
 
 
 def _payment_hsm(settings: PartitionSettings) -> Protections.PaymentHsm | None:

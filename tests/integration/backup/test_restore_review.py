@@ -72,8 +72,9 @@ CASES = [
     ("recoverable_days", {"recoverable_days": 8}, {"recoverable_days": 7}, "--recoverable-days 8"),
     ("key_limits", {"keys_max": 5}, {"keys_max": 6}, "--keys-max 5"),
     ("key_limits", {"versions_per_key_max": 5}, {}, "--versions-per-key-max 5"),
-    ("strict_mode", {"strict": True}, {"strict": False}, "mhsm up --strict"),
-    ("strict_mode", {"strict": True}, {"strict": True, "strict_except": ("data-action",)}, "up --strict"),
+    ("strict_mode", {}, {"strict": False}, "mhsm up --strict-except=default"),
+    ("strict_mode", {"strict": True}, {"strict_except": ("data-action",)}, "--strict-except=default"),
+    ("strict_mode", {"strict_except": ("cbc-iv",)}, {"strict": False}, "mhsm up --strict-except=cbc-iv"),
     ("payment_hsm", {}, {"payment": {}}, "--no-payment"),
     ("payment_hsm", {"payment": {}}, {"payment": PLAIN}, "--payment-plain-port 0"),
     ("payment_hsm", {"payment": {"pin_failures_max": 9}}, {"payment": {}}, "--payment-pin-failures-max 9"),
@@ -172,6 +173,10 @@ def test_a_setting_without_a_rank_is_an_exception_in_both_directions(describe, n
         review = compare(backup, target)
         assert review.exceptions == ([] if backup is target else [name])
         assert len(advice(review)[0]) == len(review.exceptions)
+
+
+def test_rules_that_the_default_only_reports_are_no_protection(describe):
+    assert compare(describe(strict=True), describe()).exceptions == []
 
 
 def test_adjacent_networks_cover_their_union(describe):

@@ -13,8 +13,8 @@ import pytest
 
 from hsm_pool.common.azure.cloud_identity import PURGE_PROTECTION_FILE
 from hsm_pool.common.keys.key_kinds import Curve, KeyType
+from hsm_pool.data_directory.purge_protection import request_purge_protection
 from hsm_pool.errors import PurgeProtected
-from hsm_pool.node.cloud.local_cloud import request_purge_protection
 from hsm_pool.partition.core.model import POOL
 from hsm_pool.partition.runtime.jobs.housekeeping import Housekeeper
 from tests.support.in_process.pool import InProcessPool

@@ -110,7 +110,7 @@ def test_options_read_at_startup_are_changed_persistently(
     ("pool", "choice", "message"),
     [
         ("default", {"attended": True}, "--attended: this pool was created unattended; create a new pool"),
-        ("default", {"purge_protection": True}, "--purge-protection: this pool was created without it"),
+        ("default", {"testing": True}, "--testing: this pool was created without it"),
         ("default", {"recoverable_days": 7}, "--recoverable-days: this pool was created with 90"),
         ("default", {"keys_max": 7}, "--keys-max: this pool was created with 5000"),
         ("default", {"versions_per_key_max": 7}, "--versions-per-key-max: this pool was created with"),

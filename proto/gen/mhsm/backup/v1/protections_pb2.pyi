@@ -81,7 +81,7 @@ class Protections(_message.Message):
         RELAXED_RULES_FIELD_NUMBER: _builtins.int
         @_builtins.property
         def relaxed_rules(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-            """The compatibility rules that the pool's owner has relaxed."""
+            """The rules that are enforced by default, but not by this pool."""
 
         def __init__(
             self,
