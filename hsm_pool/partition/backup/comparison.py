@@ -6,21 +6,36 @@ A backup is authenticated, so its settings can be ranked: a pool that is stricte
 from __future__ import annotations
 
 from collections.abc import Collection
+from dataclasses import dataclass, field
 from ipaddress import IPv4Network, collapse_addresses, ip_network
 
 from hsm_pool.partition.backup import origins
-from mhsm.backup.v1.backup_pb2 import RestoreReview
 from mhsm.backup.v1.protections_pb2 import Protections
 from mhsm.record.v1.record_pb2 import BackupOrigin, DomainFileIdentity
 
 
+@dataclass(slots=True)
+class Review:
+    """See RestoreReview in backup.proto."""
+
+    pool: Protections
+    exceptions: list[str]
+    backup: Protections | None = None
+    blocking: list[str] = field(default_factory=list)
+    missing_assignments: list[Protections.PolicyAssignment] = field(default_factory=list)
+    newest_file_digest: bytes = b""
+    newest_file_sharing: int = 0
+    hsm_name: str = ""
+    subscription_id: str = ""
+
+
 def review(
     origin: BackupOrigin, own: Protections, own_file: DomainFileIdentity, *, is_same_pool: bool
-) -> RestoreReview:
+) -> Review:
     """Compare a pool and its security-domain file with a backup's origin."""
     backup = origins.read(origin)
     if backup is None:
-        return RestoreReview(pool=own, exceptions=[] if is_same_pool else ["unknown"])
+        return Review(pool=own, exceptions=[] if is_same_pool else ["unknown"])
     exceptions = lacking(backup, own)
     # An assignment belongs to the subscription. It restricts new writes, and not the use of a restored key.
     only_reported = {"policy_assignments"}
@@ -31,7 +46,7 @@ def review(
         only_reported |= {"quorum", "officers"}  # a quorum has approved that change
         if is_same_pool and "officers" in exceptions:
             exceptions.remove("officers")
-    return RestoreReview(
+    return Review(
         backup=backup,
         pool=own,
         exceptions=exceptions,

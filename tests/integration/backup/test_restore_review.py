@@ -6,7 +6,7 @@ import json
 import re
 import shlex
 import shutil
-from dataclasses import replace
+from dataclasses import asdict, replace
 from itertools import product
 from pathlib import Path
 from types import SimpleNamespace
@@ -35,6 +35,7 @@ from hsm_pool.partition.core.model import POOL
 from hsm_pool.partition.core.state import State
 from hsm_pool.partition.runtime import activation
 from hsm_pool.partition.services.admin.backups import Backups
+from mhsm.backup.v1.backup_pb2 import RestoreReview
 from mhsm.backup.v1.protections_pb2 import Protections
 from security_domain import domain
 from tests.support import running_pool
@@ -132,7 +133,8 @@ def describe(tmp_path, monkeypatch, domain_file):
 
 
 def compare(backup, target):
-    return comparison.review(backup, target.facts, target.domain_file, is_same_pool=False)
+    review = comparison.review(backup, target.facts, target.domain_file, is_same_pool=False)
+    return RestoreReview(**asdict(review))
 
 
 def advice(review, *, is_here=True):

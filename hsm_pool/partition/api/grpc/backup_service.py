@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import asdict
+
 from hsm_pool.partition.api.grpc import convert
 from hsm_pool.partition.api.grpc.contract_errors import contract_errors
 from hsm_pool.partition.api.grpc.key_service import key_response
@@ -55,7 +57,7 @@ class BackupService:
             keys_replaced=checked.keys_replaced,
             backup_public_key=checked.public_key,
             recoverable=checked.is_recoverable,
-            review=checked.review,
+            review=backup_pb2.RestoreReview(**asdict(checked.review)) if checked.review else None,
         )
 
     def StartRestore(

@@ -19,6 +19,7 @@ from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import BackupRefused, InvalidField, RestoreState, VersionsDiffer
 from hsm_pool.partition.backup import bundle, comparison, contents, origins, principals, protections
 from hsm_pool.partition.backup.bundle import Domain, Manifest, Sealer, Snapshot
+from hsm_pool.partition.backup.comparison import Review
 from hsm_pool.partition.backup.contents import Stored, StoredObject
 from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.access.roles import Access
@@ -51,7 +52,6 @@ from hsm_pool.partition.services.pipeline.call import Call, ObjectReference
 from hsm_pool.partition.services.pipeline.mutations import Request
 from hsm_pool.partition.store import record_levels
 from hsm_pool.partition.store.committer import Mutation
-from mhsm.backup.v1.backup_pb2 import RestoreReview
 from mhsm.record.v1.record_pb2 import BackupOrigin, DomainFileIdentity, PoolHeader
 from security_domain import container
 from security_domain.encoding import canonical
@@ -94,7 +94,7 @@ class CheckedBackup:
     """The public half of the backup key that opened the backup."""
     is_recoverable: bool | None
     """Whether its security domain has that key. None for an earlier generation, whose file the pool lacks."""
-    review: RestoreReview | None = None
+    review: Review | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -254,7 +254,7 @@ class Backups:
         review = self._review(serving, opened, _part(first_part)) if first_part else None
         return CheckedBackup(opened.snapshot.keys, replaced, public_key, is_recoverable, review)
 
-    def _review(self, serving: Serving, manifest: Manifest, first_part: bytes) -> RestoreReview:
+    def _review(self, serving: Serving, manifest: Manifest, first_part: bytes) -> Review:
         origin = contents.origin_in(bundle.open_part(manifest, 0, first_part))
         file = protections.identity_of(self._header().security_domain_file)
         own = protections.of_pool(self._partition.settings, serving.replica.snapshot.state, file)
@@ -264,7 +264,7 @@ class Backups:
         is_same_pool = self._names_own_audit_log(manifest.snapshot)
         files = [file] if file.generation == manifest.generation else []
         review = comparison.review(origin, own, file, is_same_pool=is_same_pool)
-        if review.HasField("backup"):
+        if review.backup is not None:
             files.append(origin.domain_file)
         newest = max(files, key=lambda each: each.sharing, default=DomainFileIdentity())
         review.newest_file_digest, review.newest_file_sharing = newest.digest, newest.sharing
@@ -575,7 +575,7 @@ class Backups:
         serving.committer.submit(mutation, call.deadline)
 
 
-def _reject_weaker_pool(review: RestoreReview) -> None:
+def _reject_weaker_pool(review: Review) -> None:
     if review.blocking:
         raise BackupRefused(
             f"this pool lacks protections of the backup's pool: {', '.join(review.blocking)}; "
