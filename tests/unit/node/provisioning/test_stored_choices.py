@@ -157,7 +157,6 @@ def test_no_option_is_forgotten(originals: dict[str, Path]) -> None:
         "tokens": None,
         "firmware_repository": Path("/"),
         "audit_failure": "continue",
-        "purge_protection": True,
         "testing": True,
         "strict": True,
         "pool_id": "0" * 32,
@@ -172,13 +171,14 @@ def test_no_option_is_forgotten(originals: dict[str, Path]) -> None:
     # test_shared_port.py covers rest_port, and test_stored_mode.py strict_except.
     # key_users and primary are not options.
     # test_disk_choice.py covers disk_copy, and test_inherited_settings.py what only a recovery sets.
-    # plan_auto_heal stores auto_heal.
+    # plan_auto_heal stores auto_heal, and start_plan requests purge_protection.
     assert set(other) | {
         "rest_port",
         "strict_except",
         "key_users",
         "primary",
         "auto_heal",
+        "purge_protection",
         *("disk_copy", "disk_review", "cloud_files", "admission_policy", "copied_files", "copied_paths"),
         *("quota_bytes", "audit_retention_mebibytes"),
     } == {field.name for field in fields(NewPool)}
