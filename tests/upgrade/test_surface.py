@@ -19,6 +19,9 @@ SURFACE = str(Path(__file__).with_name("surface.py"))
 REMOVED = {
     "--isolate of mhsm chaos is None if it is not given, and was Sentinel.UNSET",
     "--isolate of mhsm run is None if it is not given, and was Sentinel.UNSET",
+    "--limit of mhsm audit query is None if it is not given, and was 1000",
+    "--partition of mhsm audit query has another multiple",
+    "--partition of mhsm audit tail has another multiple",
     "--strict-except of mhsm machines create rejects backup-outside-store",
     "--strict-except of mhsm run rejects backup-outside-store",
     "--strict-except of mhsm up rejects backup-outside-store",
