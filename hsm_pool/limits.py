@@ -516,14 +516,16 @@ NEXT_REQUEST_SECONDS_MAX: Final = 3_600
 """How long a held fault waits for the next request."""
 CHAOS_PROGRAM_SECONDS: Final = 300
 """The time limit of one run of a program in a chaos test, and by default of a sweep's runs without faults."""
-SWEEP_CASES_DEFAULT: Final = 200
+SWEEP_CASES_DEFAULT: Final = 400
 SWEEP_CASES_MAX: Final = 10_000
 SWEEP_REPEATS_DEFAULT: Final = 10
 SWEEP_REQUESTS_MAX: Final = 50_000
 SWEEP_TIMEOUT_SECONDS_MAX: Final = 86_400
 """A sweep's cases, the equal requests that are not yet a loop, and the requests and duration of one run."""
 SWEEP_OUTAGE_ATTEMPTS_MAX: Final = 1000
-"""An outage ends after this many attempts, so that retries without a pause do not fill the audit log."""
+"""A lasting fault ends after this many attempts, so that rapid retries do not fill the audit log."""
+SWEEP_JOBS_MAX: Final = 16
+"""Each job of a sweep has its own pool."""
 SWEEP_DEADLINE_SECONDS_MAX: Final = 35
 """A caller that still waits for a response after this time has no useful deadline. 30 s is a common one."""
 SWEEP_CAUSED_REQUESTS_MAX: Final = 5

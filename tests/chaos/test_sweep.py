@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from hsm_pool.tools.sweep.plan import DEFAULT_FAULTS
 from tests.selection import default_cases
 from tests.support.unprivileged_machine import MHSM, Machine, unprivileged_machine
 
@@ -18,8 +19,8 @@ PLANTED = Path(__file__).with_name("planted")
 REJECTIONS = ("429", "503", "lost-request")
 BUGS = {
     "SecretSet kv1/*": ((*REJECTIONS, "lost-response"), "exited with 1"),
-    "SecretSet kv1/token": (REJECTIONS, "a write is missing: SecretSet kv1/token"),
-    "SecretGet kv1/password": ((*REJECTIONS, "lost-response"), "could not read: SecretSet kv1/password"),
+    "SecretSet kv1/token": (DEFAULT_FAULTS, ": SecretSet kv1/token"),
+    "SecretGet kv1/password": (DEFAULT_FAULTS, "could not read: SecretSet kv1/password"),
     "SecretDelete kv1/obsolete": (("lost-response",), "exited with 1"),
 }
 """For each request, the faults that expose its bug, and the end of the reason."""
@@ -41,7 +42,8 @@ def sweep(machine, client, form, *options, code):
 @pytest.mark.longer_with_soak
 @pytest.mark.parametrize("client", default_cases(CLIENTS, "grpc_stub"))
 def test_planted_bugs_are_found_at_their_requests(machine, client, soak):
-    expected = [(request, fault) for request, (faults, _) in BUGS.items() for fault in faults]
+    """Each fault runs at every request before the next does."""
+    expected = [(request, fault) for fault in DEFAULT_FAULTS for request in BUGS if fault in BUGS[request][0]]
     for _ in range(10 if soak else 1):
         found = [case for case in sweep(machine, client, "planted", code=1)["cases"] if case["reason"]]
         assert [(case["request"], case["fault"]) for case in found] == expected
@@ -57,8 +59,25 @@ def test_corrected_programs_pass(machine, client, warnings, soak):
     """The SDK repeats a write whose response was lost. With a request ID, gRPC does not."""
     for _ in range(10 if soak else 1):
         result = sweep(machine, client, "corrected", code=0)
-        assert result["counts"] == dict.fromkeys(result["counts"], 0) | {"coped": 16}
+        assert result["counts"] == dict.fromkeys(result["counts"], 0) | {"coped": 28, "warnings": warnings}
         assert [case["fault"] for case in result["cases"] if case["warning"]] == ["lost-response"] * warnings
+
+
+@pytest.mark.full
+@pytest.mark.pool(count=2)
+def test_two_jobs_give_the_result_of_one(machine):
+    """The program prints a version ID, which differs between the pools."""
+
+    def result(jobs):
+        document = sweep(machine, "grpc_stub", "planted", f"--jobs={jobs}", code=1)
+        return (
+            [{**case, "output": "", "difference": len(case["difference"])} for case in document["cases"]],
+            document["counts"],
+            document["reasons"],
+        )
+
+    assert result(2) == result(1)
+    assert list(machine.temporary.glob("mhsm-sweep-*")) == []
 
 
 @pytest.mark.full

@@ -170,6 +170,7 @@ PAGES = {
         "delay of new role assignments": [limits.ROLE_DELAY_SECONDS_MAX],
         "[faults]": [limits.FAULTS_MAX],
         "--max-cases": [limits.SWEEP_CASES_MAX],
+        "--jobs": [limits.SWEEP_JOBS_MAX],
         "--timeout": [limits.SWEEP_TIMEOUT_SECONDS_MAX],
         "named by a fault": [limits.FAULT_OPERATIONS_MAX],
         "`skip` of a fault": [limits.FAULT_COUNT_MAX],
@@ -281,7 +282,7 @@ PAGES = {
         "requests that one fault causes": [limits.SWEEP_CAUSED_REQUESTS_MAX],
         "| no useful deadline |": [limits.SWEEP_DEADLINE_SECONDS_MAX],
         "output of one run": [limits.SWEEP_OUTPUT_BYTES_MAX],
-        "The outage ends after": [limits.SWEEP_OUTAGE_ATTEMPTS_MAX],
+        "It ends after": [limits.SWEEP_OUTAGE_ATTEMPTS_MAX],
     },
     "guides/testing/service-tests.md": {"one probe": [limits.PROBE_SECONDS_DEFAULT]},
 }

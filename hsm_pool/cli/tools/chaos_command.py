@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from hsm_pool.tools.chaos.result import Result
     from hsm_pool.tools.sweep.plan import SweepPlan
 
-_SWEEP_OPTIONS: Final = ("thorough", "request", "max_cases", "max_repeats", "check")
+_SWEEP_OPTIONS: Final = ("thorough", "request", "max_cases", "max_repeats", "check", "jobs")
 _SWEEP_OR_SERVICE_OPTIONS: Final = ("timeout", "accepted")
 _RANDOM_OPTIONS: Final = (
     "workloads",
@@ -48,6 +48,27 @@ _RANDOM_OPTIONS: Final = (
     "judge",
 )
 _EXIT_CODES: Final = {"valid": 0, "invalid": FAILED, "unknown": UNKNOWN}
+
+
+class _CommandWithModes(click.Command):
+    """Groups the options in its help by the mode that takes them."""
+
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        sections = {
+            "Options for a sweep": ("sweep", *_SWEEP_OPTIONS),
+            "Options for a service test": ("service",),
+            "Options for a sweep or a service test": _SWEEP_OR_SERVICE_OPTIONS,
+            "Options for random chaos, the default mode": _RANDOM_OPTIONS,
+        }
+        common = "Options for every mode"
+        titles = {name: title for title, names in sections.items() for name in names}
+        records: dict[str, list[tuple[str, str]]] = {title: [] for title in (common, *sections)}
+        for option in self.get_params(ctx):
+            if record := option.get_help_record(ctx):
+                records[titles.get(str(option.name), common)].append(record)
+        for title, rows in records.items():
+            with formatter.section(title):
+                formatter.write_dl(rows)
 
 
 def _exit_distinctly_on_crash(command: Callable[..., None]) -> Callable[..., None]:
@@ -81,7 +102,7 @@ def _split_names(given: tuple[str, ...]) -> tuple[str, ...]:
     return tuple(name.strip() for text in given for name in text.split(",") if name.strip())
 
 
-@click.command("chaos")
+@click.command("chaos", cls=_CommandWithModes)
 @click.option(
     "--workload", "workloads", multiple=True, metavar="NAME", help="Client workload to run; repeatable."
 )
@@ -121,7 +142,16 @@ def _split_names(given: tuple[str, ...]) -> tuple[str, ...]:
     "accepted",
     multiple=True,
     metavar="CASE",
-    help='Accept a known failure: "FAULT at REQUEST" in a sweep, or an event of a service; repeatable.',
+    help='Accept a known failure: "FAULT at REQUEST" or "all at REQUEST" in a sweep, or an event of a '
+    "service; repeatable.",
+)
+@click.option(
+    "--jobs",
+    type=click.IntRange(1, limits.SWEEP_JOBS_MAX),
+    default=1,
+    show_default=True,
+    metavar="N",
+    help="Run this many cases at a time, each on its own pool. The runs must not share a file or a port.",
 )
 @click.option(
     "--max-cases",
@@ -223,6 +253,7 @@ def chaos(
     request: str,
     check: str,
     accepted: tuple[str, ...],
+    jobs: int,
     max_cases: int,
     max_repeats: int,
     timeout: int | None,
@@ -322,6 +353,7 @@ def chaos(
                 accepted=accepted,
                 service=service,
                 thorough=thorough,
+                jobs=jobs,
             )
             _sweep(sweep_plan, output, as_json=as_json)
         if data_dir is None:
@@ -404,7 +436,8 @@ def _sweep(plan: SweepPlan, output: Path | None, *, as_json: bool) -> NoReturn:
     prerequisites.check_temporary_pool("rm")
     directory = _new_directory(output, "chaos-service" if plan.service else "chaos-sweep")
     log = _progress_log(time.monotonic(), as_json=as_json)
-    log(f"starting a temporary pool; the report will be in {directory}")
+    pools = "a temporary pool" if plan.jobs == 1 else f"{plan.jobs} temporary pools"
+    log(f"starting {pools}; the report will be in {directory}")
     with _running(plan.chaos, None, directory, plan.command()):
         try:
             result = service.run(plan, log) if plan.service else run.run(plan, log)
@@ -415,7 +448,7 @@ def _sweep(plan: SweepPlan, output: Path | None, *, as_json: bool) -> NoReturn:
     if as_json:
         click.echo(json.dumps({**result.as_document(), "files": files}))
     else:
-        echo(*summary_lines(result), *(f"wrote {name}" for name in files))
+        echo(*summary_lines(result, files))
     if result.was_interrupted:
         raise Failure("interrupted; the temporary pool was removed", plan.command(), INTERRUPTED)
     click.get_current_context().exit(_EXIT_CODES[result.verdict.value])

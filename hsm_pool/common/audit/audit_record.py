@@ -149,6 +149,11 @@ class AuditRecord:
         return str(self.properties.get("algorithm", ""))
 
     @property
+    def role_id(self) -> str:
+        """The GUID of the role assignment, or else of the role definition, that the request changed."""
+        return str(self.properties.get("roleAssignment") or self.properties.get("roleDefinitionId", ""))
+
+    @property
     def role_scope(self) -> str:
         """The scope of the role assignment that the request changed."""
         return str(self.properties.get("scope", ""))

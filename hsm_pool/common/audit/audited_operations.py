@@ -35,6 +35,10 @@ class Traits:
     """Whether it returns a list, for which access policies have separate permissions."""
     on_deleted: bool = False
     """Whether it addresses soft-deleted objects."""
+    idempotent: bool = False
+    """Whether it is a write whose retry sets the same values again, and so needs no request ID."""
+    creates_role: bool = False
+    """Whether it creates a role assignment or definition."""
     routine: bool = False
     """Whether polling or the log itself causes it constantly, so that the console hides its successes."""
     diagnostic_name: str = ""
@@ -53,6 +57,7 @@ _KEY_READ: Final = replace(_READ, data_plane=True, in_vault_log=True, in_hsm_log
 _KEY_WRITE: Final = replace(_KEY_READ, effect=Effect.RESETTABLE)
 _VAULT_READ: Final = replace(_READ, data_plane=True, in_vault_log=True)
 _VAULT_WRITE: Final = replace(_VAULT_READ, effect=Effect.RESETTABLE)
+_VAULT_UPDATE: Final = replace(_VAULT_WRITE, idempotent=True)
 _HSM_READ: Final = replace(_READ, data_plane=True, in_hsm_log=True)
 _HSM_WRITE: Final = replace(_HSM_READ, effect=Effect.RESETTABLE)
 _HSM_LASTING: Final = replace(_HSM_READ, effect=Effect.LASTING)
@@ -67,7 +72,8 @@ DECLARATIONS: Final[tuple[tuple[Traits, str], ...]] = (
     (replace(_KEY_READ, lists=True), "KeyList KeyListVersions"),
     (replace(_KEY_READ, on_deleted=True), "KeyGetDeleted"),
     (replace(_KEY_READ, on_deleted=True, lists=True), "KeyListDeleted"),
-    (_KEY_WRITE, "KeyCreate KeyImport KeyUpdate KeyDelete KeyRotate KeyRotationPolicySet KeyRestore"),
+    (_KEY_WRITE, "KeyCreate KeyImport KeyDelete KeyRotate KeyRestore"),
+    (replace(_KEY_WRITE, idempotent=True), "KeyUpdate KeyRotationPolicySet"),
     (replace(_KEY_WRITE, on_deleted=True), "KeyRecover"),
     (replace(_KEY_WRITE, on_deleted=True, success_status=204), "KeyPurge"),
     # Secrets and certificates.
@@ -77,11 +83,11 @@ DECLARATIONS: Final[tuple[tuple[Traits, str], ...]] = (
     (replace(_VAULT_READ, lists=True), "CertificateList CertificateListVersions CertificateIssuersList"),
     (replace(_VAULT_READ, on_deleted=True), "SecretGetDeleted CertificateGetDeleted"),
     (replace(_VAULT_READ, on_deleted=True, lists=True), "SecretListDeleted CertificateListDeleted"),
-    (_VAULT_WRITE, "SecretSet SecretUpdate SecretDelete SecretRestore"),
-    (_VAULT_WRITE, "CertificateImport CertificateUpdate CertificateDelete CertificateRestore"),
-    (_VAULT_WRITE, "CertificatePolicyUpdate CertificatePendingUpdate CertificatePendingDelete"),
-    (_VAULT_WRITE, "CertificateContactsSet CertificateContactsDelete"),
-    (_VAULT_WRITE, "CertificateIssuerSet CertificateIssuerUpdate CertificateIssuerDelete"),
+    (_VAULT_WRITE, "SecretSet SecretDelete SecretRestore"),
+    (_VAULT_WRITE, "CertificateImport CertificateDelete CertificateRestore"),
+    (_VAULT_WRITE, "CertificatePendingDelete CertificateContactsDelete CertificateIssuerDelete"),
+    (_VAULT_UPDATE, "SecretUpdate CertificateUpdate CertificatePolicyUpdate CertificatePendingUpdate"),
+    (_VAULT_UPDATE, "CertificateContactsSet CertificateIssuerSet CertificateIssuerUpdate"),
     (replace(_VAULT_WRITE, success_status=201), "CertificatePendingMerge"),
     (replace(_VAULT_WRITE, success_status=202), "CertificateCreate"),
     (replace(_VAULT_WRITE, on_deleted=True), "SecretRecover CertificateRecover"),
@@ -93,7 +99,7 @@ DECLARATIONS: Final[tuple[tuple[Traits, str], ...]] = (
     (_HSM_READ, "GetRoleDefinition GetRoleAssignment GetBackupJob GetRestoreJob"),
     (replace(_HSM_READ, job_step=True), "ReadBackupPart GetRestore"),
     (replace(_HSM_READ, lists=True), "ListRoleDefinitions ListRoleAssignments"),
-    (replace(_HSM_WRITE, success_status=201), "CreateRoleDefinition CreateRoleAssignment"),
+    (replace(_HSM_WRITE, success_status=201, creates_role=True), "CreateRoleDefinition CreateRoleAssignment"),
     (_HSM_WRITE, "DeleteRoleDefinition DeleteRoleAssignment"),
     (replace(_HSM_LASTING, success_status=202, diagnostic_name="BackupCreate"), "BeginBackup"),
     (replace(_JOB_STEP, diagnostic_name="StartBackup"), "BackupCreate"),
@@ -108,13 +114,15 @@ DECLARATIONS: Final[tuple[tuple[Traits, str], ...]] = (
     (_HSM_READ, "ManagedHsmSettingsGet GetEkmConnection GetEkmCertificate"),
     (_HSM_READ, "GetEkmPrivateEndpoint GetEkmPrivateEndpointOperation"),
     (replace(_HSM_READ, lists=True), "ListEkmPrivateEndpoints"),
-    (_HSM_WRITE, "ManagedHsmSettingsUpdate"),
-    (_HSM_LASTING, "CreateEkmConnection UpdateEkmConnection DeleteEkmConnection CheckEkmConnection"),
+    (replace(_HSM_WRITE, idempotent=True), "ManagedHsmSettingsUpdate"),
+    (_HSM_LASTING, "CreateEkmConnection DeleteEkmConnection CheckEkmConnection"),
+    (replace(_HSM_LASTING, idempotent=True), "UpdateEkmConnection"),
     (_HSM_LASTING, "CreateEkmPrivateEndpoint DeleteEkmPrivateEndpoint"),
     # Resource Manager.
     (_READ, "VaultGet GetLatestReset ReadEvents ReadDiagnostics"),
     (replace(_READ, lists=True), "ListVaults ListSubscriptions ListPermissions"),
-    (_WRITE, "VaultPut VaultPatch VaultDelete VaultRecover VaultPurge DeleteChildResource"),
+    (replace(_WRITE, idempotent=True), "VaultPut VaultPatch"),
+    (_WRITE, "VaultDelete VaultRecover VaultPurge DeleteChildResource"),
     (_WRITE, "SetAzurePolicy WatchVault UnwatchVault"),
     (replace(_KEY_READ, data_plane=False), "GetKeyResource"),
     (replace(_KEY_READ, data_plane=False, lists=True), "ListKeyResources"),

@@ -27,7 +27,7 @@ class ProgramProcess:
         ChildProcessError: The process has exited. The cause is on standard error.
     """
 
-    def __init__(self, connection: Connection, _principal: str, run_options: Sequence[str]) -> None:
+    def __init__(self, connection: Connection, run_options: Sequence[str]) -> None:
         directory = connection.data_directory
         variables = {**os.environ, "MHSM_DATA_DIR": directory}
         command = interpreter.module_command("hsm_pool.tools.harness.program_runner")
@@ -45,6 +45,8 @@ class ProgramProcess:
             text=True,
             process_group=0,  # the caller decides what Ctrl-C does to the current run
         )
+        self._is_aborted = False
+        self._is_waiting = False
         self._read_response()
 
     def run(
@@ -78,6 +80,12 @@ class ProgramProcess:
         """Make :meth:`service_state` separate the output so far from the output that follows."""
         self._call("mark_event_start")
 
+    def abort(self) -> None:
+        """End a call that another thread waits for. It and all later calls raise ChildProcessError."""
+        self._is_aborted = True
+        if self._is_waiting:
+            self._runner.terminate()
+
     def close(self) -> None:
         """End the runner. ``mhsm run`` then prints its findings and hints to standard error."""
         if self._runner.returncode is None:
@@ -87,9 +95,15 @@ class ProgramProcess:
             self._runner.wait()
 
     def _call(self, *request: object) -> Any:
-        with suppress(BrokenPipeError):  # reading the response reports it
-            print(json.dumps(request), file=self._runner.stdin, flush=True)
-        return json.loads(self._read_response())
+        self._is_waiting = True  # before the check, so that no abort is missed
+        try:
+            if self._is_aborted:
+                raise ChildProcessError("the program was stopped")
+            with suppress(BrokenPipeError):  # reading the response reports it
+                print(json.dumps(request), file=self._runner.stdin, flush=True)
+            return json.loads(self._read_response())
+        finally:
+            self._is_waiting = False
 
     def _read_response(self) -> str:
         assert self._runner.stdout

@@ -1,4 +1,4 @@
-"""Writes the report of a chaos run as HTML and JSON."""
+"""Writes the report of a chaos run as HTML, JSON and JUnit XML."""
 
 from __future__ import annotations
 
@@ -7,7 +7,8 @@ from html import escape
 from pathlib import Path
 from typing import Any, Final
 
-from hsm_pool.tools.chaos import report_page
+from hsm_pool.tools.chaos import junit, report_page
+from hsm_pool.tools.chaos.checkers.linearizability import Verdict
 from hsm_pool.tools.chaos.observations import GAP_KINDS
 from hsm_pool.tools.chaos.report_page import TONES, card
 from hsm_pool.tools.chaos.result import FaultRecord, IdleRecord, Result, count_text, others_not_checked
@@ -31,7 +32,7 @@ svg .legend { fill: var(--tone); font-weight: 600 }
 
 
 def write(result: Result, directory: Path) -> list[str]:
-    """Write the HTML and JSON reports, which must not exist yet, and return their file names."""
+    """Write the reports, which must not exist yet, and return their file names."""
     document = {
         **result.as_document(),
         "start_seconds": round(result.start_seconds, 2),
@@ -39,7 +40,19 @@ def write(result: Result, directory: Path) -> list[str]:
         "idle": [_idle_document(period) for period in result.idle_periods],
         "samples": _samples(result),
     }
-    return report_page.write(directory, page(result), document)
+    return report_page.write(directory, page(result), document, junit.render("random", [_test_case(result)]))
+
+
+def _test_case(result: Result) -> junit.Entry:
+    """The name has no seed, so that a CI server can follow the test from run to run."""
+    name = ", ".join(result.plan.workloads)
+    details = "\n".join(
+        [result.counted, *result.reasons, f"to reproduce: {result.plan.command(result.pool)}"]
+    )
+    if result.verdict is Verdict.VALID:
+        return junit.Entry(name, details=details)
+    message = "; ".join(reason.partition("\n")[0] for reason in result.reasons)
+    return junit.Entry(name, "failure" if result.verdict is Verdict.INVALID else "error", message, details)
 
 
 def _fault_document(fault: FaultRecord) -> dict[str, Any]:

@@ -13,6 +13,7 @@ from hsm_pool.common.files.atomic_write import write_new_file
 
 PAGE: Final = "report.html"
 DOCUMENT: Final = "report.json"
+JUNIT: Final = "junit.xml"
 TONES: Final = {"valid": "good", "invalid": "bad", "unknown": "warn"}
 _STYLE: Final = """
 main { display: grid; grid-template-columns: minmax(0, 1fr); gap: 1rem }
@@ -21,11 +22,12 @@ h1 .badge { font-size: 0.9rem; vertical-align: middle }
 """
 
 
-def write(directory: Path, page: str, document: dict[str, Any]) -> list[str]:
-    """Write both reports, which must not exist yet, and return their file names."""
+def write(directory: Path, page: str, document: dict[str, Any], junit: bytes) -> list[str]:
+    """Write the reports, which must not exist yet, and return their file names."""
     write_new_file(directory / DOCUMENT, (json.dumps(document, indent=1) + "\n").encode(), 0o666)
     write_new_file(directory / PAGE, page.encode(errors="replace"), 0o666)
-    return [PAGE, DOCUMENT]
+    write_new_file(directory / JUNIT, junit, 0o666)
+    return [PAGE, DOCUMENT, JUNIT]
 
 
 def render(title: str, verdict: str, parts: Iterable[str], replay: str, style: str = "") -> str:

@@ -25,6 +25,7 @@ from typing import IO, Final
 from hsm_pool import limits
 from hsm_pool.common.process import interpreter
 from hsm_pool.node.process_control.processes import bound_to_parent
+from hsm_pool.tools.harness.excerpts import excerpt
 from hsm_pool.tools.harness.interruption import interruptible
 
 STDOUT: Final = "stdout"
@@ -83,7 +84,7 @@ class _Output(threading.Thread):
             lines = _lines(self._tail)
         if earlier:
             lines = [*earlier, EVENT_START, *lines]
-        return "\n".join(lines[-_LINES:])
+        return "\n".join(excerpt(lines, _LINES))
 
 
 def _lines(output: bytes) -> list[str]:

@@ -18,25 +18,40 @@ class RequestFault(NamedTuple):
     fields: FaultFields
     delay: Delay = Delay.NONE
 
+    @property
+    def is_lasting(self) -> bool:
+        """Whether it affects every attempt, so that the program may give up."""
+        return "count" in self.fields
 
+
+FORBIDDEN: Final = "403"
 LOST_REQUEST: Final = "lost-request"
 LOST_RESPONSE: Final = "lost-response"
-SLOW: Final = "slow"
 OUTAGE: Final = "outage"
+UNREACHABLE: Final = "unreachable"
+SLOW: Final = "slow"
 LATE_RESPONSE: Final = "late-response"
 FAULTS: Final = {
+    FORBIDDEN: RequestFault(
+        "every attempt is denied, which no SDK retries",
+        {"status": 403, "count": limits.SWEEP_OUTAGE_ATTEMPTS_MAX},
+    ),
     "429": RequestFault("the request is throttled, without Retry-After", {"status": 429}),
     "503": RequestFault("the service is unavailable", {"status": 503}),
     LOST_REQUEST: RequestFault(
         "the connection breaks before the request runs", {"connection_reset": "before"}
     ),
     LOST_RESPONSE: RequestFault("the connection breaks after the request ran", {"connection_reset": "after"}),
-    SLOW: RequestFault(
-        "the request runs after 5 s, unless its caller has gone", {"latency": "5s"}, Delay.REQUEST
-    ),
     OUTAGE: RequestFault(
         "every attempt gets 503 until the program gives up",
         {"status": 503, "count": limits.SWEEP_OUTAGE_ATTEMPTS_MAX},
+    ),
+    UNREACHABLE: RequestFault(
+        "every attempt loses its connection until the program gives up",
+        {"connection_reset": "before", "count": limits.SWEEP_OUTAGE_ATTEMPTS_MAX},
+    ),
+    SLOW: RequestFault(
+        "the request runs after 5 s, unless its caller has gone", {"latency": "5s"}, Delay.REQUEST
     ),
     LATE_RESPONSE: RequestFault(
         f"the request runs, but its response takes {limits.SWEEP_DEADLINE_SECONDS_MAX} s",
@@ -44,17 +59,16 @@ FAULTS: Final = {
         Delay.RESPONSE,
     ),
 }
-DEFAULT_FAULTS: Final = ("429", "503", LOST_REQUEST, LOST_RESPONSE)
+"""In the order in which they run: first those that cost no backoff or delay."""
+DEFAULT_FAULTS: Final = tuple(name for name, fault in FAULTS.items() if fault.delay is Delay.NONE)
 AFTER: Final = " after "
 """In the label of a request that a fault caused, this precedes the name of that case."""
 
 
 def fault_names(given: tuple[str, ...], *, thorough: bool = False) -> tuple[str, ...]:
     """Expand the value of ``--faults``, or raise PlanRefused."""
-    if thorough and given in {(), (ALL,)}:
+    if given == (ALL,) or (thorough and not given):
         return tuple(FAULTS)
-    if given == (ALL,):  # a script that passes it must keep its cases
-        return tuple(name for name in FAULTS if name != LATE_RESPONSE)
     for name in given:
         if name not in FAULTS:
             raise PlanRefused(f"a sweep has no fault {name!r}; must be one of {', '.join(FAULTS)}")
@@ -79,8 +93,10 @@ class SweepPlan:
         timeout_seconds: The time limit of each run. In a sweep, the default follows from the clean runs.
         check: A shell command that judges each run of the program.
         accepted: The cases whose failure is known, as "FAULT at REQUEST" or as the name of an event.
+            FAULT may be "all".
         service: The shell command of the service.
         thorough: Whether the requests that a fault causes get a second fault.
+        jobs: The number of pools on which a sweep's cases run side by side.
     """
 
     chaos: Plan
@@ -93,6 +109,7 @@ class SweepPlan:
     accepted: tuple[str, ...] = ()
     service: str = ""
     thorough: bool = False
+    jobs: int = 1
 
     def __post_init__(self) -> None:
         for case in self.accepted:
@@ -100,7 +117,7 @@ class SweepPlan:
             if self.service and case not in self.faults:
                 raise PlanRefused(f"--accept must name one of the events {', '.join(self.faults)}")
             faults = FAULTS if self.thorough and AFTER in request else self.faults
-            if not self.service and not (request and fault in faults):
+            if not self.service and not (request and fault in (*faults, ALL)):
                 example = f"{self.faults[0]} at SecretGet kv1/db"
                 raise PlanRefused(
                     f"--accept must name a fault of this sweep and a request, as in {example!r}"
@@ -122,6 +139,7 @@ class SweepPlan:
             default_faults = fault_names((), thorough=self.thorough)
         words += [*self.chaos.pool_options(), *self.chaos.program_options()]
         for option, value, default in (
+            ("--jobs", self.jobs, 1),
             ("--max-cases", self.cases_max, limits.SWEEP_CASES_DEFAULT),
             ("--max-repeats", self.repeats_max, limits.SWEEP_REPEATS_DEFAULT),
             ("--timeout", self.timeout_seconds, None),

@@ -27,7 +27,7 @@ from hsm_pool.tools.chaos.under_test import PoolUnderTest
 from hsm_pool.tools.harness.pending_writes import await_writes
 from hsm_pool.tools.harness.program_runner import STDERR, STDOUT
 from hsm_pool.tools.sweep import requests
-from hsm_pool.tools.sweep.plan import FAULTS, LATE_RESPONSE, OUTAGE, SweepPlan
+from hsm_pool.tools.sweep.plan import FAULTS, LATE_RESPONSE, SweepPlan
 from hsm_pool.tools.sweep.requests import Delay, Request, Run
 
 Injection = tuple[str, FaultFields]
@@ -73,7 +73,7 @@ class ProgramRuns:
         self.has_truncated_output = False
 
     def run(self, injections: Sequence[Injection] = ()) -> Run:
-        """The faults end at the time limit if one is an outage. The program then gets the same time again."""
+        """The faults end at the time limit if one is lasting. The program then gets the same time again."""
         self._reset()
         delays = {}
         for name, selector in injections:
@@ -82,9 +82,10 @@ class ProgramRuns:
         starts = self._nodes.retry_while_unavailable(partial(log_sizes, self._pool))
         names = [name for name, _ in injections]
         limit_seconds = self._time_limit(names)
+        is_lasting = any(FAULTS[name].is_lasting for name in names)
         since = real_clock.timestamp()
         began = time.monotonic()
-        exit_code, output = self._execute(limit_seconds, has_outage=OUTAGE in names)
+        exit_code, output = self._execute(limit_seconds, is_lasting=is_lasting)
         seconds = time.monotonic() - began
         read = partial(self._read_requests, starts, since, delays, time.time(), may_truncate=exit_code != 0)
         self.seconds.append(seconds)
@@ -92,10 +93,8 @@ class ProgramRuns:
             raise UnsuitableProgram("the program has exited, but one of its processes keeps writing", output)
         sent = self._await_faulted_requests(read, set(delays))
         faulted = sum(request.faulted for request in sent)
-        outage_ended = OUTAGE in names and (
-            seconds > limit_seconds or faulted >= limits.SWEEP_OUTAGE_ATTEMPTS_MAX
-        )
-        return Run(sent, exit_code, output, seconds, self._read_stdout(), outage_ended)
+        fault_ended = is_lasting and (seconds > limit_seconds or faulted >= limits.SWEEP_OUTAGE_ATTEMPTS_MAX)
+        return Run(sent, exit_code, output, seconds, self._read_stdout(), fault_ended)
 
     def _time_limit(self, faults: Sequence[str]) -> float:
         if self._plan.timeout_seconds:
@@ -106,11 +105,11 @@ class ProgramRuns:
         waits = faults.count(LATE_RESPONSE) * limits.SWEEP_DEADLINE_SECONDS_MAX
         return _BACKOFF_SECONDS + _SLOWDOWN * max(clean_seconds) + waits
 
-    def _execute(self, limit_seconds: float, *, has_outage: bool) -> tuple[int | None, str]:
+    def _execute(self, limit_seconds: float, *, is_lasting: bool) -> tuple[int | None, str]:
         execute = partial(
             self._process.run, self._plan.chaos.program, kill_leftovers=True, output_directory=self._output
         )
-        if not has_outage:
+        if not is_lasting:
             return execute(limit_seconds)
         end_of_fault = threading.Timer(limit_seconds, self._end_fault)
         end_of_fault.start()
@@ -136,6 +135,10 @@ class ProgramRuns:
         if exit_code == 0:
             return None
         return Run((), exit_code, output, seconds)
+
+    def abort(self) -> None:
+        """From another thread, make the current run and all later ones raise ChildProcessError."""
+        self._process.abort()
 
     def _end_fault(self) -> None:
         with suppress(MHSMError):  # the case then ends at its time limit

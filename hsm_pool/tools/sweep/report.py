@@ -1,13 +1,13 @@
-"""Writes the report of a sweep, or of a service's test, as HTML and JSON."""
+"""Writes the report of a sweep, or of a service's test, as HTML, JSON and JUnit XML."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from html import escape
 from pathlib import Path
 from typing import Any, Final
 
-from hsm_pool.tools.chaos import report_page
+from hsm_pool.tools.chaos import junit, report_page
 from hsm_pool.tools.chaos.report_page import card
 from hsm_pool.tools.sweep.outcomes import Outcome
 from hsm_pool.tools.sweep.table import FAILURES, JudgedCase, Table
@@ -16,8 +16,28 @@ _TONES: Final[dict[str, str]] = {Outcome.COPED: "good", Outcome.FAILED: "bad", O
 
 
 def write(result: Table[Any], directory: Path) -> list[str]:
-    """Write the HTML and JSON reports, which must not exist yet, and return their file names."""
-    return report_page.write(directory, page(result), result.as_document())
+    """Write the reports, which must not exist yet, and return their file names."""
+    suite = junit.render("service" if result.plan.service else "sweep", _test_cases(result))
+    return report_page.write(directory, page(result), result.as_document(), suite)
+
+
+def _test_cases(result: Table[Any]) -> Iterator[junit.Entry]:
+    for case in result.cases:
+        judgment = case.judgment
+        cause = judgment.cause and f"cause: {judgment.cause}"
+        parts = (cause, *judgment.difference, case.output, f"to reproduce: {result.replay(case)}")
+        details = "\n".join(filter(None, parts))
+        if judgment.outcome in FAILURES:
+            yield junit.Entry(str(case), "failure", judgment.reason, details)
+        elif judgment.outcome is not Outcome.COPED:
+            yield junit.Entry(str(case), "skipped", f"{judgment.outcome}: {judgment.reason}", details)
+        else:
+            yield junit.Entry(
+                str(case), details=judgment.warning and f"warning: {judgment.warning}\n{details}"
+            )
+    gaps = list(result.gaps())
+    details = "\n".join([*gaps, *(f"skipped: {reason}" for reason in result.skip_reasons())])
+    yield junit.Entry("the test is complete", "error" if gaps else None, "; ".join(gaps), details)
 
 
 def page(result: Table[Any]) -> str:
@@ -59,6 +79,8 @@ def _cell(text: str) -> str:
 
 def _failure(result: Table[Any], case: JudgedCase) -> str:
     content = _paragraph(case.judgment.reason, case.output)
+    if case.judgment.difference:
+        content += _paragraph("Compared with the output without faults:", "\n".join(case.judgment.difference))
     if case.judgment.cause:
         content += _paragraph(f"Cause: {case.judgment.cause}")
     content += _paragraph("To repeat this case:", result.replay(case))

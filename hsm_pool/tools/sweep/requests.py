@@ -11,12 +11,18 @@ from typing import Final
 
 from hsm_pool import limits
 from hsm_pool.common.audit.audit_record import AuditRecord
-from hsm_pool.common.audit.audited_operations import Effect
+from hsm_pool.common.audit.audited_operations import TRAITS, UNKNOWN, Effect, Traits
 from hsm_pool.errors import CommitUnknown, RequestLost
+from hsm_pool.partition.services.pipeline.operations import OPERATIONS
 from hsm_pool.partition.services.testing import fault_targets
 
 ANY_NAME: Final = "*"
 """Stands for a name that differs between runs."""
+_COLLECTIONS: Final = {
+    OPERATIONS[method].audit_name: method.split(".")[1].replace("crypto", "keys")
+    for method in fault_targets.METHODS
+}
+"""What each operation addresses, such as "secrets" or "vaults", from the gRPC package of its method."""
 
 
 class Delay(Enum):
@@ -51,6 +57,12 @@ class Request:
     """Whether the caller stopped waiting during the delay."""
     status: str = ""
     """As its caller would see it, such as 404 or NOT_FOUND."""
+    role_id: str = ""
+    """The GUID of the role assignment or definition that it changed. Faults and labels do not use it."""
+
+    @property
+    def traits(self) -> Traits:
+        return TRAITS.get(self.operation, UNKNOWN)
 
     @property
     def has_response(self) -> bool:
@@ -60,6 +72,13 @@ class Request:
     @property
     def target(self) -> str:
         return "/".join(filter(None, (self.vault, self.name)))
+
+    def covers(self, other: Request) -> bool:
+        """Return whether ``other`` addresses the same object, or one in the collection or vault."""
+        if self.name:
+            return other.target == self.target
+        collection = _COLLECTIONS.get(self.operation)
+        return other.vault == self.vault and collection in {"vaults", _COLLECTIONS.get(other.operation)}
 
     def __str__(self) -> str:
         return f"{self.operation} {self.target}".strip()
@@ -85,8 +104,12 @@ class Run:
     """The end of both output streams."""
     seconds: float = 0.0
     stdout: str = ""
-    outage_ended: bool = False
-    """Whether an outage reached one of its limits before the program exited."""
+    fault_ended: bool = False
+    """Whether a lasting fault reached one of its limits before the program exited."""
+
+    @cached_property
+    def writes(self) -> tuple[Request, ...]:
+        return tuple(request for request in self.requests if request.committed)
 
     @cached_property
     def names(self) -> frozenset[str]:
@@ -108,13 +131,18 @@ class Run:
         return next(iter(self.attempts), None)
 
     @property
+    def before_fault(self) -> tuple[Request, ...]:
+        """The requests that began before the first of the attempts, of which there must be one."""
+        return self.requests[: self.requests.index(self.attempts[0])]
+
+    @property
     def after_fault(self) -> tuple[Request, ...]:
         """The requests that began after the first of the attempts, of which there must be one."""
-        return self.requests[self.requests.index(self.attempts[0]) + 1 :]
+        return self.requests[len(self.before_fault) + 1 :]
 
 
 def is_from_program(record: AuditRecord) -> bool:
-    """Exclude the pool's own work, polls of its status and logs, a batch's envelope and an outage's end."""
+    """Exclude the pool's own work, polls of its status and logs, a batch's envelope and a fault's end."""
     traits = record.traits
     if not record.principal or record.operation in {"BatchWrite", "ClearFaults"}:
         return False
@@ -164,4 +192,5 @@ def _request(record: AuditRecord, delays: Mapping[int, Delay], ended: float, *, 
         delay=delay,
         was_cancelled=is_lost or has_left,
         status=str(record.status) if record.uri else record.code,
+        role_id=record.role_id.lower(),
     )

@@ -9,7 +9,7 @@ from typing import Any
 
 from hsm_pool.tools.sweep.cases import Row, Skip
 from hsm_pool.tools.sweep.outcomes import Judgment, Outcome
-from hsm_pool.tools.sweep.plan import FAULTS, OUTAGE
+from hsm_pool.tools.sweep.plan import FAULTS
 from hsm_pool.tools.sweep.requests import Request
 from hsm_pool.tools.sweep.table import Table, cell_of, count_of
 
@@ -63,7 +63,7 @@ class SweepResult(Table[Case]):
 
     def skip(self, row: Row, reason: Skip) -> None:
         skipped = self.skipped.setdefault((row.pattern, row.after, reason), Skipped(row, row, reason))
-        skipped.last = row
+        skipped.last = max(skipped.last, row, key=lambda each: each.occurrence)
         skipped.cases += 1
 
     @property
@@ -85,6 +85,13 @@ class SweepResult(Table[Case]):
             yield "no fault could be injected"
         if not_reached := self.with_outcome(Outcome.NOT_REACHED):
             yield f"the fault did not reach its request in {count_of(len(not_reached), 'case')}"
+        handled = {case.row.label for case in self.cases if case.judgment.reached_handler}
+        outlasted = (case.row for case in self.cases if case.judgment.outlasted_fault and not case.row.after)
+        if labels := dict.fromkeys(row.label for row in outlasted if row.label not in handled):
+            yield (
+                f"the retries of {', '.join(labels)} outlasted the faults, so the error handling never ran; "
+                "limit the retries, or raise --timeout"
+            )
         reasons = {skipped.reason for skipped in self.skipped.values()}
         if Skip.VARIES in reasons:
             yield "the program's requests differ between runs, so some were not tested"
@@ -92,14 +99,6 @@ class SweepResult(Table[Case]):
             yield f"only the first {count_of(self.plan.cases_max, 'case')} ran; raise --max-cases"
 
     def not_tested(self) -> Iterator[str]:
-        coped = self.with_outcome(Outcome.COPED)
-        is_absorbed = len(coped) == len(self.cases) and all(case.judgment.was_retried for case in coped)
-        if coped and is_absorbed and OUTAGE not in self.plan.faults:
-            command = replace(self.plan, faults=(*self.plan.faults, OUTAGE)).command()
-            yield (
-                "retries absorbed every fault, so the program's own error handling never ran; "
-                f"to test it: {command}"
-            )
         if any(case.row.request.over_rest for case in self.cases):
             yield "sign-in got no faults"
         if self.plan.thorough:
@@ -132,7 +131,9 @@ class SweepResult(Table[Case]):
             yield [["first fault", "second fault", "result"], *second_faults]
 
     def replay(self, case: Case) -> str:
-        only = replace(self.plan, request=case.row.label, faults=(case.fault,), accepted=(), thorough=False)
+        only = replace(
+            self.plan, request=case.row.label, faults=(case.fault,), accepted=(), thorough=False, jobs=1
+        )
         return only.command()
 
     def as_document(self) -> dict[str, Any]:

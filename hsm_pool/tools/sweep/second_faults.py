@@ -12,7 +12,15 @@ from typing import Final, NamedTuple
 
 from hsm_pool import limits
 from hsm_pool.tools.sweep.cases import CleanRuns, Row, Skip, caused_row
-from hsm_pool.tools.sweep.plan import LATE_RESPONSE, LOST_REQUEST, LOST_RESPONSE, OUTAGE, SLOW
+from hsm_pool.tools.sweep.plan import (
+    FORBIDDEN,
+    LATE_RESPONSE,
+    LOST_REQUEST,
+    LOST_RESPONSE,
+    OUTAGE,
+    SLOW,
+    UNREACHABLE,
+)
 from hsm_pool.tools.sweep.requests import Run
 
 _SYMPTOMS: Final = {
@@ -23,6 +31,8 @@ _SYMPTOMS: Final = {
     LOST_REQUEST: "broken connection",
     SLOW: "timeout",
     OUTAGE: "outage",
+    FORBIDDEN: "denial",
+    UNREACHABLE: "no connection",
 }
 """What the caller sees of each first fault. Of two that look alike, the earlier one gets the second faults.
 
@@ -58,8 +68,7 @@ def caused_rows(clean: CleanRuns, first: FirstFault) -> list[Row]:
     run = first.run
     extra = clean.count(run) - (clean.count(clean.first) | clean.count(clean.second))
     rows: dict[str, Row] = {}
-    start = len(run.requests) - len(run.after_fault)
-    for position, request in enumerate(run.after_fault, start):
+    for position, request in enumerate(run.after_fault, len(run.before_fault) + 1):
         pattern = request.pattern(clean.fixed_names)
         # A program that gives up is on its error path, even with a request that the clean runs have too.
         if not request.faulted and (pattern in extra or run.exit_code) and str(pattern) not in rows:

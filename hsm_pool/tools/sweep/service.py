@@ -66,7 +66,7 @@ def run(plan: SweepPlan, say: Say) -> ServiceResult:
 def run_on(directory: Path, plan: SweepPlan, say: Say) -> ServiceResult:
     """Test the service on a running testing pool, which the events may patch and whose keys they rotate."""
     pool = PoolUnderTest(directory)
-    with closing(ProgramProcess(pool.connection, plan.chaos.principal, plan.chaos.run_options())) as process:
+    with closing(ProgramProcess(pool.connection, plan.chaos.run_options())) as process:
         return _ServiceTest(plan, pool, process, say).run()
 
 

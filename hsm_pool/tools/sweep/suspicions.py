@@ -38,17 +38,12 @@ def about_attempts(clean: CleanRuns, run: Run, fixed_names: Container[str]) -> I
     # This many threads may have sent the request at once.
     callers = max(1, sum(sent.pattern(fixed_names) == pattern for sent in clean.first.requests))
     if len(attempts) >= _ATTEMPTS_MIN * callers and not _has_pauses(attempts, callers):
-        yield f"it retried without a pause ({len(attempts):,} attempts)"
+        yield "it retried without a pause"
     elif attempts[0].over_rest and _lacks_backoff(attempts, callers):
-        yield f"it retried with little or no pause ({len(attempts):,} attempts in {_span(attempts):.0f} s)"
-    if run.outage_ended and run.exit_code == 0:
-        yield (
-            f"it outlasted the outage ({len(attempts):,} attempts in {_span(attempts):.0f} s), "
-            "so its handling of a lasting error never ran"
-        )
+        yield "it retried with little or no pause"
     if has_no_useful_deadline(run):
         yield (
-            f"the caller was still waiting for {pattern} after {limits.SWEEP_DEADLINE_SECONDS_MAX} s, "
+            f"the caller was still waiting after {limits.SWEEP_DEADLINE_SECONDS_MAX} s, "
             "so it has no useful deadline"
         )
     elif attempts[0].has_no_deadline and attempts[0].has_response:

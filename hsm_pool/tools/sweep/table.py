@@ -32,6 +32,8 @@ def accept(judgment: Judgment) -> Judgment:
     """Return the judgment of a case that ``--accept`` names."""
     if judgment.outcome in FAILURES:
         return replace(judgment, outcome=Outcome.ACCEPTED)
+    if judgment.outlasted_fault:
+        return Judgment(Outcome.ACCEPTED, judgment.warning)
     return judgment
 
 
@@ -76,9 +78,15 @@ class Table(ABC, Generic[C]):
         return Counter(case.judgment.outcome for case in self.cases)
 
     @property
+    def warned(self) -> list[C]:
+        return [case for case in self.with_outcome(Outcome.COPED) if case.judgment.warning]
+
+    @property
     def counted(self) -> str:
         counts = self.counts
         parts = [f"{counts[outcome]} {outcome}" for outcome in Outcome if counts[outcome]]
+        if self.warned:
+            parts.append(count_of(len(self.warned), "warning"))
         return ", ".join([count_of(counts.total(), "event" if self.plan.service else "case"), *parts])
 
     @property
@@ -90,14 +98,17 @@ class Table(ABC, Generic[C]):
         return Verdict.VALID
 
     def remarks(self) -> Iterator[tuple[str, tuple[str, ...]]]:
-        """Yield each warning and accepted failure, with the lines of output that it refers to."""
-        for case in self.cases:
-            if case.judgment.outcome is Outcome.ACCEPTED:
-                yield f"accepted: {case}: {case.judgment.reason}", ()
-            elif case.judgment.warning:
-                yield f"warning: {case}: {case.judgment.warning}", case.judgment.difference
-                if self.plan.thorough:  # the whole sweep takes minutes
-                    yield f"to reproduce: {self.replay(case)}", ()
+        """Yield each accepted failure, and each distinct warning with the output that it refers to."""
+        for case in self.with_outcome(Outcome.ACCEPTED):
+            yield f"accepted: {case}: {case.judgment.reason}", ()
+        groups: dict[str, list[C]] = {}
+        for case in self.warned:
+            groups.setdefault(case.judgment.warning, []).append(case)
+        for warning, (case, *others) in groups.items():
+            more = f" and {count_of(len(others), 'more case')}" if others else ""
+            yield f"warning: {case}{more}: {warning}", case.judgment.difference
+            if self.plan.thorough:  # the whole sweep takes minutes
+                yield f"to reproduce: {self.replay(case)}", ()
 
     def as_document(self) -> dict[str, Any]:
         failures = [f"{case}: {case.judgment.reason}" for case in self.with_outcome(*FAILURES)]
@@ -105,7 +116,10 @@ class Table(ABC, Generic[C]):
             "verdict": self.verdict.value,
             "reasons": [*failures, *self.gaps()],
             "not_tested": list(self.not_tested()),
-            "counts": {outcome.name.lower(): self.counts[outcome] for outcome in Outcome},
+            "counts": {
+                **{outcome.name.lower(): self.counts[outcome] for outcome in Outcome},
+                "warnings": len(self.warned),
+            },
             "cases": [self.case_document(case) for case in self.cases],
             "replay": self.plan.command(),
             "requests": self.requests,

@@ -47,7 +47,7 @@ except grpc.RpcError:
 
 # Any error is taken as "not found".
 try:
-    call("GetSecret", "password")
+    print(call("GetSecret", "password").secret.name)
 except grpc.RpcError as error:
     if corrected and error.code() != grpc.StatusCode.NOT_FOUND:
         raise

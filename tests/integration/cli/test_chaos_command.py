@@ -61,6 +61,7 @@ def chaos(*arguments: str, cwd: Path) -> subprocess.CompletedProcess[str]:
         (("--sweep", "--program", "true", "--time", "60"), "--sweep and --time cannot be combined"),
         (("--sweep", "--program", "true", "--faults", "kill-node"), "a sweep has no fault 'kill-node'"),
         (("--program", "true", "--request", "KeyList"), "--request needs --sweep"),
+        (("--program", "true", "--jobs", "2"), "--jobs needs --sweep"),
         (("--service", "true"), "--service needs --program"),
         (("--service", "", "--program", "true"), "--service must not be empty"),
         (("--service", "true", "--program", "true", "--sweep"), "cannot be combined"),
@@ -68,7 +69,7 @@ def chaos(*arguments: str, cwd: Path) -> subprocess.CompletedProcess[str]:
         (("--service", "true", "--program", "true", "--check", "true"), "--check needs --sweep"),
         (("--service", "true", "--program", "true", "--faults", "429"), "a service has no event '429'"),
         (("--service", "true", "--program", "true", "--accept", "stal"), "must name one of the events"),
-        (("--sweep", "--program", "true", "--accept", "outage at KeyList"), "a fault of this sweep"),
+        (("--sweep", "--program", "true", "--accept", "slow at KeyList"), "a fault of this sweep"),
         (("--program", "true", "--accept", "stall"), "--accept needs --sweep or --service"),
         (("--output", "there"), "there already exists"),
         (("--judge", "there/text"), "not a history"),
@@ -106,6 +107,7 @@ def test_a_program_that_fails_is_reported_as_text(tmp_path: Path) -> None:
     page = (tmp_path / "chaos-7" / "report.html").read_text()
     assert "exit code 3\nI give up &lt;b&gt;" in page
     assert "<b>\n" not in page
+    assert '<failure message="failed program: exit code 3' in (tmp_path / "chaos-7" / "junit.xml").read_text()
     assert json.loads((tmp_path / "chaos-7" / "report.json").read_text())["replay"] == report["replay"]
 
 
@@ -152,3 +154,11 @@ def test_an_interrupted_run_leaves_no_pool(tmp_path: Path) -> None:
     assert not list(temporary.iterdir())
     processes = subprocess.run(["ps", "-eo", "args"], capture_output=True, text=True, check=True).stdout
     assert str(temporary) not in processes
+
+
+def test_the_help_groups_the_options_by_mode(tmp_path: Path) -> None:
+    shown = forked_cli.run(("chaos", "--help"), tmp_path, fork=True).stdout
+    sections = {text.partition(":")[0]: text for text in shown.split("\nOptions for ")}
+    assert "\n  --program " in sections["every mode"]
+    assert "\n  --jobs " in sections["a sweep"]
+    assert "\n  --rate " in sections["random chaos, the default mode"]

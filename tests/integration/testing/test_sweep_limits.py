@@ -46,7 +46,7 @@ def sweep(pool, tmp_path, monkeypatch):
     def run(script, faults=("503",), say=print, **options):
         program = f"token={shlex.quote(token)}{FUNCTIONS}{script}"
         plan = SweepPlan(Plan(("program",), (), program=program), faults, **options)
-        return run_on(pool.directory, plan, say).as_document()
+        return run_on([pool.directory], plan, say).as_document()
 
     return run
 
@@ -84,18 +84,18 @@ def test_a_hung_program_and_its_children_are_killed(sweep):
     until(lambda: not any(map(is_running, children)), 10, "the children's exit")
 
 
-def test_an_outage_exposes_an_error_that_is_swallowed_after_the_retries(sweep):
-    cases = sweep("create a || create a || true", ("503", "outage"))["cases"]
-    assert [case["outcome"] for case in cases] == ["coped", "failed"]
+def test_a_lasting_fault_exposes_an_error_that_is_swallowed_after_the_retries(sweep):
+    cases = sweep("send keys || send keys || true", ("503", "403", "outage", "unreachable"))["cases"]
+    assert [case["outcome"] for case in cases] == ["coped", "failed", "failed", "failed"]
 
 
 @pytest.mark.full
 def test_an_outage_outlasts_any_number_of_retries_until_its_time_limit(sweep):
     loop = "for attempt in 1 2 3 4 5 6 7 8; do create a && exit; done; true"
     assert outcomes(sweep(loop, ("outage",))) == {"KeyCreate a": "failed"}
-    (case,) = sweep("until create a; do sleep 0.2; done", ("outage",), timeout_seconds=3)["cases"]
-    # A fast machine makes enough attempts to get the warning about short pauses too.
-    assert "it outlasted the outage" in case["warning"]
+    result = sweep("until create a; do sleep 0.2; done", ("outage",), timeout_seconds=3)
+    assert result["verdict"] == "unknown"
+    assert result["reasons"][0].startswith("the retries of KeyCreate a outlasted the faults")
 
 
 @pytest.mark.full
@@ -119,8 +119,8 @@ def test_a_thorough_sweep_finds_an_abandoned_clean_up_and_can_repeat_or_accept_i
 def test_a_late_response_shows_a_blind_retry_and_a_missing_deadline(sweep):
     script = """send keys/a/create --json '{"kty": "EC"}' --max-time 2 || create a"""
     create, listing = sweep(f"{script}; send keys", ("late-response",))["cases"]
-    assert create["warning"] == "a write happened twice: KeyCreate a"
-    assert "still waiting for KeyList after 35 s" in listing["warning"]
+    assert create["warning"] == "a write happened twice"
+    assert "still waiting after 35 s" in listing["warning"]
 
 
 def test_the_check_reads_the_output_and_exit_code_and_gets_no_faults(sweep):
@@ -137,14 +137,31 @@ def test_the_check_reads_the_output_and_exit_code_and_gets_no_faults(sweep):
 def test_only_the_named_cell_is_accepted(sweep):
     result = sweep("create a; create b; true", accepted=("503 at keycreate a",))
     assert outcomes(result) == {"KeyCreate a": "accepted", "KeyCreate b": "failed"}
-    assert sweep("create a", accepted=("503 at KeyCreate a",))["verdict"] == "valid"
+    assert sweep("create a", ("429", "503"), accepted=("all at KeyCreate a",))["verdict"] == "valid"
     with pytest.raises(PlanRefused, match="did not send the request 'KeyCreate c'"):
         sweep("create a", accepted=("503 at KeyCreate c",))
 
 
-def test_the_result_says_if_retries_absorbed_every_fault(sweep):
-    assert sweep("create a || create a")["not_tested"][0].endswith("--faults 503,outage")
-    assert sweep("send keys >/dev/null; true")["not_tested"] == ["sign-in got no faults"]
+def test_a_passing_check_excuses_a_missing_response(sweep):
+    assert sweep("send keys; true", check="true")["verdict"] == "valid"
+
+
+def test_a_poll_that_ends_sooner_than_in_the_clean_runs_is_no_gap(sweep):
+    script = "echo >>runs; send keys || send keys; if [ $(wc -l <runs) -le 2 ]; then send keys; fi"
+    result = sweep(script)
+    assert result["verdict"] == "valid"
+    assert [each["request"] for each in result["skipped"]] == ["KeyList #2"]
+
+
+def test_an_interruption_ends_the_run_in_progress(sweep):
+    def interrupt(progress):
+        if progress.startswith("case 1"):
+            until(Path("child").exists, 30, "the second case")
+            raise KeyboardInterrupt
+
+    script = "create a; create b || { sleep 600 & echo $! >pid; mv pid child; wait; }"
+    assert sweep(script, say=interrupt, timeout_seconds=3600)["counts"]["skipped"] == 1
+    until(lambda: not is_running(int(Path("child").read_text())), 10, "the program's exit")
 
 
 def test_a_service_that_does_not_start_or_is_not_probed_gets_an_error(pool):

@@ -17,8 +17,8 @@ from tests.support.running_pool import until
         (["ab", ""], "ab|"),
         (["", "a"], "a"),
         (["a", "b", "c"], "ab|c"),
-        (["x" * 50, "xx"], "x" * 37 + "|xx"),
-        (["a", "x" * 50], "x" * 40),
+        (["x" * 50, "xx"], "..." + "x" * 37 + "|xx"),
+        (["a", "x" * 50], "..." + "x" * 40),
     ],
 )
 def test_output_of_earlier_events_is_marked(events, expected):
@@ -33,3 +33,11 @@ def test_output_of_earlier_events_is_marked(events, expected):
         service.stdin.close()
         output.join()
     assert output.tail.replace(EVENT_START, "|").replace("\n", "") == expected
+
+
+def test_an_error_before_a_long_trace_is_retained():
+    script = "echo 'RestError: denied'; yes '    at frame' | head -n 100"
+    with subprocess.Popen(["sh", "-c", script], stdout=subprocess.PIPE) as program:
+        output = _Output(program)
+        output.join()
+    assert output.tail.startswith("RestError: denied\n...\n    at frame")

@@ -39,7 +39,7 @@ class Program(Workload):
     def prepare(self) -> None:
         """Start the process that runs the program. It is killed when the calling thread exits."""
         context = self.context
-        self._runner = ProgramProcess(context.pool.connection, "", context.run_options)
+        self._runner = ProgramProcess(context.pool.connection, context.run_options)
 
     def step(self, _worker: int, _rng: random.Random) -> None:
         """Run the program once."""

@@ -14,7 +14,8 @@ from hsm_pool.tools.chaos import Plan
 from hsm_pool.tools.chaos.plan import PlanRefused
 from hsm_pool.tools.sweep import second_faults
 from hsm_pool.tools.sweep.cases import CleanRuns, Skip, rows_of
-from hsm_pool.tools.sweep.outcomes import Outcome, judge
+from hsm_pool.tools.sweep.judging import judge
+from hsm_pool.tools.sweep.outcomes import Outcome
 from hsm_pool.tools.sweep.plan import DEFAULT_FAULTS, FAULTS, SweepPlan, fault_names
 from hsm_pool.tools.sweep.requests import Delay, Request, Run, in_order
 from hsm_pool.tools.sweep.second_faults import FirstFault, caused_rows
@@ -46,9 +47,9 @@ def first_fault(clean_text, text, fault="503", exit_code=0):
     return clean, FirstFault(rows_of(clean, 10)[run.requests.index(run.faulted)], fault, run)
 
 
-def test_all_keeps_its_faults_and_thorough_has_every_one():
+def test_the_default_omits_only_the_delays_and_all_means_all():
     assert fault_names(()) == DEFAULT_FAULTS
-    assert fault_names(("all",)) == (*DEFAULT_FAULTS, "slow", "outage")
+    assert fault_names(("all",)) == (*DEFAULT_FAULTS, "slow", "late-response") == tuple(FAULTS)
     assert fault_names((), thorough=True) == fault_names(("all",), thorough=True) == tuple(FAULTS)
     assert fault_names(("503",), thorough=True) == ("503",)
 
@@ -58,7 +59,7 @@ def test_all_keeps_its_faults_and_thorough_has_every_one():
     [
         ("Set:a~1", 1, Outcome.COPED, ""),
         ("Set:a~1 Get:a", 0, Outcome.COPED, ""),
-        ("Set:a~1", 0, Outcome.COPED, "never got its response"),
+        ("Set:a~1", 0, Outcome.FAILED, "never got its response"),
         ("Set:a~1 Set:a", 0, Outcome.COPED, "a write happened twice"),
         ("Set:a=1", 0, Outcome.COPED, "no useful deadline"),
         ("Set:a~1 Get:a Delete:a", 1, Outcome.COPED, ""),
@@ -114,7 +115,7 @@ def test_a_fault_that_causes_many_requests_is_limited():
 
 
 def test_a_retry_is_tested_once_for_each_error_that_its_caller_can_tell_apart():
-    faults = [name for name in FAULTS if name != "outage"]
+    faults = [name for name in FAULTS if not FAULTS[name].is_lasting]
     for order in itertools.islice(itertools.permutations(faults), 0, None, 37):
         cases = [first_fault("Get:a", "Get:a!1 Get:a", fault) for fault in order]
         clean, first = cases[0]
@@ -142,7 +143,7 @@ RETRY = ("Get:a Set:b", "Get:a!1 Get:a Set:b", 0)
         (CHECK, "Set:a?1 Get:a!2", 1, ""),
         (CHECK, "Set:a?1 Get:a!2 Get:a Set:b", 0, ""),
         (CHECK, "Set:a?1 Get:a!2 Set:a Set:b", 0, "wrote an object that it could not read"),
-        (CHECK, "Set:a?1 Get:a!2 Set:b", 0, "SecretGet kv/a never got its response"),
+        (CHECK, "Set:a?1 Get:a!2 Set:b", 0, "never got its response: SecretGet kv/a"),
         (RETRY, "Get:a!1 Get:a~2", 1, ""),
         (RETRY, "Get:a!1 Get:a~2 Get:a", 1, "exited with 1"),
         (RETRY, "Get:a!1 Get:a=2 Set:b", 0, "no useful deadline"),
