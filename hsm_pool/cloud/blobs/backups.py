@@ -76,7 +76,6 @@ class Route:
     proxy_url: str = ""
     token: str = field(default="", repr=False)
     expires_at: int = 0
-    warning: str = ""
 
 
 def request_route(directory: Path, job: Job) -> Route:

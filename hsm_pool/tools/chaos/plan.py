@@ -108,7 +108,7 @@ class Plan:
             raise PlanRefused("a second region needs a pool on one machine, so omit --hosts")
         if ("program" in self.workloads) != bool(self.program):
             raise PlanRefused("the 'program' workload and a program to run must be given together")
-        if self.program_options() and not self.program:
+        if self.run_options() and not self.program:
             raise PlanRefused("--as, --allow-host, --isolate and --no-isolate need --program")
         if self.hosts and (self.name or self.seed_file):
             raise PlanRefused("--name and --seed-file cannot be combined with --hosts")
@@ -160,7 +160,7 @@ class Plan:
             options.append(f"--seed-file={self.seed_file}")
         return options
 
-    def program_options(self) -> list[str]:
+    def run_options(self) -> list[str]:
         """Return the options for ``mhsm run``."""
         options = [f"--allow-host={pattern}" for pattern in self.allowed_hosts]
         if self.principal:
@@ -168,8 +168,6 @@ class Plan:
         if self.isolate is not None:
             options.append("--isolate" if self.isolate else "--no-isolate")
         return options
-
-    run_options = program_options
 
     def check_without_gateway(self) -> None:
         """Raise PlanRefused unless the run suits a pool without a gateway, which nothing can guard."""
@@ -191,7 +189,7 @@ class Plan:
         names += ["--hosts"] if self.hosts else []
         names += ["--overlap"] if self.overlap else []
         names += [] if self.auto_heal else ["--no-auto-heal"]
-        names += [*self.pool_options(), *self.program_options()]
+        names += [*self.pool_options(), *self.run_options()]
         if pool:
             names.append(f"--data-dir={pool}")
         numbers = [f"--time={self.seconds:g}", f"--every={self.every_seconds:g}", f"--rate={self.rate:g}"]

@@ -172,7 +172,7 @@ class _Run:
             replay_command=plan.command(existing),
             program=plan.program,
             stop=self._stop,
-            run_options=plan.program_options(),
+            run_options=plan.run_options(),
         )
         self._workloads = [WORKLOADS[name](self._context) for name in plan.workloads]
         self._names = list(plan.workloads)

@@ -137,7 +137,7 @@ class SweepPlan:
             if self.thorough:
                 words.append("--thorough")
             default_faults = fault_names((), thorough=self.thorough)
-        words += [*self.chaos.pool_options(), *self.chaos.program_options()]
+        words += [*self.chaos.pool_options(), *self.chaos.run_options()]
         for option, value, default in (
             ("--jobs", self.jobs, 1),
             ("--max-cases", self.cases_max, limits.SWEEP_CASES_DEFAULT),
