@@ -90,7 +90,7 @@ STORE = "192.0.2.7"
 """An address of the test's own machine that is not a loopback address."""
 CHECK_BACKUP = """
 set -e
-url=$1 bearer=$2 body='{"storageResourceUri": "'$3'", "token": "sig=x"}'
+url=$1 bearer=$2 body='{"storageResourceUri": "'$3'", "token": "sp=crdw&se=2099&sig=x"}'
 shift 3
 hsm() { curl -sSf -H "Authorization: Bearer $bearer" -H 'Content-Type: application/json' "$@"; }
 job=$(hsm "$@" "$url/prebackup?api-version=7.6" -d "$body" | grep -Eo '[0-9a-f]{32}')

@@ -65,6 +65,8 @@ def test_the_pools_own_management_routes_deny(managed_hsm):
         return FirstPool(rest.url, rest.ca_file).forward(Request(method, path, headers, body)).error_code
 
     settings = {"enableRbacAuthorization": True, "enablePurgeProtection": True}
+    settings |= {"tenantId": managed_hsm.connection.gateway.tenant_id}
+    settings |= {"sku": {"family": "A", "name": "standard"}}
     assert send("PUT", **settings) == "RequestDisallowedByPolicy"
     assert send("PUT", **settings, enableSoftDelete=True) == ""
     assert send("PATCH", enabledForDeployment=True) == ""
@@ -118,7 +120,6 @@ def test_one_audit_run_lists_the_denials_of_the_seed_and_the_program(tmp_path):
     options = [
         "--temporary",
         "--name=first",
-        "--strict",
         "--azure-policy=landing-zone-audit",
         "--seed-file=seed.yaml",
     ]

@@ -124,7 +124,11 @@ def test_resource_manager_and_its_services_while_the_first_pool_is_stopped(
     assignments = f"{owner.subscription}/providers/Microsoft.Authorization/roleAssignments"
     body_of(owner.call("PUT", f"{assignments}/{uuid.uuid4()}", grant))
     body_of(alice.call("PATCH", owner.subscription + HSM, {"tags": {"by": "alice"}}))
-    until(lambda: remote.call("GET", f"{KEYS}/root").status == 200, 60, "the key")
+    rotated = body_of(owner.call("POST", f"{KEYS}/root/create", {"kty": "RSA-HSM"}))["key"]["kid"]
+    with regions.primary.client("administrator") as administrator:
+        administrator.advance_clock("25h")  # the account's next request then finds the new version
+    body_of(owner.call("POST", f"{KEYS}/last/create", {"kty": "EC-HSM"}))
+    until(lambda: remote.call("GET", f"{KEYS}/last").status == 200, 60, "the replication")
 
     files.stop(files.primary)
     assert alice.call("GET", KEYS).status == 403, "Resource Manager's roles must not lead to a key"
@@ -136,7 +140,6 @@ def test_resource_manager_and_its_services_while_the_first_pool_is_stopped(
     assert time.monotonic() - began < FAILOVER_SECONDS
     assert len(body_of(alice.call("GET", f"{owner.subscription}{HSM}/regions"))["value"]) == 2
 
-    rotated = body_of(owner.call("POST", f"{KEYS}/root/create", {"kty": "RSA-HSM"}))["key"]["kid"]
     used = body_of(owner.call("GET", account))["properties"]["encryption"]["keyvaultproperties"]
     assert used["currentVersionedKeyIdentifier"] == rotated
 

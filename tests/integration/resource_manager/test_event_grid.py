@@ -314,7 +314,7 @@ def test_azures_library_parses_every_event_type_in_both_schemas(site):
     )
     site.advance(45 * DAY)
     site.advance(30 * DAY)
-    site.put(site.vault, enableRbacAuthorization=False, accessPolicies=[])
+    site.put(site.vault, **whole_vault(enableRbacAuthorization=False)["properties"])
     expected = {one.value for one in SystemEventNames if one.value.startswith("Microsoft.KeyVault.")}
     assert len(expected) == 10
     while expected:
