@@ -41,7 +41,7 @@ DOCUMENTS = {
 
 
 class Application:
-    """Gets a token with the client credentials grant, as Azure's SDKs do."""
+    """Gets its tokens with the client credentials grant, as Azure's SDKs do."""
 
     def __init__(self, environment: dict[str, str]) -> None:
         self._url = environment["AZURE_MANAGEDHSM_URL"]
@@ -51,13 +51,15 @@ class Application:
             "grant_type": "client_credentials",
             "client_id": environment["AZURE_CLIENT_ID"],
             "client_secret": environment["AZURE_CLIENT_SECRET"],
-            "scope": "https://vault.azure.net/.default",
         }
         headers = {"Content-Type": "application/x-www-form-urlencoded"}
-        status, granted = self._send("POST", url, urlencode(form), headers)
-        assert status == 200, granted
-        self._token = granted["access_token"]
-        claims = json.loads(base64.urlsafe_b64decode(self._token.split(".")[1] + "=="))
+        self._tokens: dict[str, str] = {}
+        for service in ("vault", "managedhsm"):
+            form["scope"] = f"https://{service}.azure.net/.default"
+            status, granted = self._send("POST", url, urlencode(form), headers)
+            assert status == 200, granted
+            self._tokens[service] = granted["access_token"]
+        claims = json.loads(base64.urlsafe_b64decode(self._tokens["vault"].split(".")[1] + "=="))
         self.principal: str = claims["oid"]
 
     def _send(self, method: str, url: str, body: str | None, headers: dict[str, str]) -> tuple[int, Any]:
@@ -75,14 +77,17 @@ class Application:
         return until(attempt, 60, f"a response to {method} {url}")
 
     def request(self, method: str, path: str, body: Any = None, *, vault: str = "") -> tuple[int, Any]:
-        """Return the status and the JSON of the response."""
-        headers = {"Authorization": f"Bearer {self._token}", "Content-Type": "application/json"}
+        """Return the status and the JSON of the response. Skip an empty first page."""
+        token = self._tokens["vault" if vault else "managedhsm"]
+        headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
         if vault:
             headers["Host"] = f"{vault}.vault.localhost:{urlsplit(self._url).port}"
         version = "2023-07-01" if path.startswith(_VAULTS) else "7.5"
-        return self._send(
-            method, f"{self._url}{path}?api-version={version}", body and json.dumps(body), headers
-        )
+        url = f"{self._url}{path}?api-version={version}"
+        status, value = self._send(method, url, body and json.dumps(body), headers)
+        if value.get("value") == [] and value.get("nextLink"):
+            return self._send(method, f"{self._url}{path}?{urlsplit(value['nextLink']).query}", None, headers)
+        return status, value
 
     def documents(self) -> dict[str, Any]:
         """Read all DOCUMENTS."""
@@ -91,4 +96,6 @@ class Application:
             for path in paths:
                 status, found[vault + path] = self.request("GET", path, vault=vault)
                 assert status == 200, (path, found[vault + path])
+                if vault and path.endswith("/versions"):  # a vault's versions have no order
+                    found[vault + path]["value"].sort(key=lambda version: version["id"])
         return found

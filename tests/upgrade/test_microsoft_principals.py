@@ -41,7 +41,7 @@ def test_grants_under_every_former_id_still_apply(program_of, tmp_path):
         assert len(set(ids.values())) == 3
 
         pool.down()
-        pool.up()
+        pool.commands("mhsm up --strict-except former-id")
 
         service = GatewayClient(pool.data, "--as", "https://aadrm.com/")
         assert [service.call("GET", f"{KEYS}/{key}").status for key in ids] == [200, 200, 200]

@@ -16,7 +16,7 @@ from hsm_pool.errors import OperationNotPermitted
 from hsm_pool.node.provisioning.ports import free_ports
 from hsm_pool.tools.external_key_manager.pool_side import NotConnected, PoolSide
 from hsm_pool.tools.external_key_manager.server import ExternalKeyManager
-from tests.support.rest_client import Reply, RestClient
+from tests.support.rest_client import Reply, RestClient, allow_ekm
 from tests.support.retries import report_retry
 from tests.support.running_pool import RunningPool, TestOfficer, mhsm, until
 
@@ -74,6 +74,7 @@ def with_retries(ask: Callable[[], Any]) -> Any:
 
 @pytest.fixture(scope="module")
 def user(connected: RunningPool, manager: ExternalKeyManager) -> RestClient:
+    allow_ekm(connected)
     return RestClient(connected, name="development")
 
 
