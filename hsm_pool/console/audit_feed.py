@@ -10,9 +10,9 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
 
-from hsm_pool.cli.audit.audit_commands import Entry, read_entries
 from hsm_pool.cli.common.exit_codes import Failure
 from hsm_pool.client import audit_calls
+from hsm_pool.client.audit_records import Entry, read_entries
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.audit.audit_record import AuditRecord
 from hsm_pool.common.process.threads import NO_THREAD, try_start
@@ -46,10 +46,11 @@ class Filter:
     tools: tuple[str, ...] = ()
     """The callers as which the simulator's own commands read the pool."""
 
-    def request(self, start: int) -> audit_pb2.QueryRecordsRequest:
+    def request(self, start: int, since: str = "") -> audit_pb2.QueryRecordsRequest:
         """Build a request from index ``start`` with the filters that :meth:`admits` leaves out."""
         return audit_pb2.QueryRecordsRequest(
             start_index=start,
+            from_time=since,
             operation_name=self.operation,
             identity=self.identity,
             key_name=self.key,
@@ -136,7 +137,7 @@ def _advance(pool: Pool, index: int, wanted: Filter, cursor: _Cursor, own_reads:
         return  # the only new record is that of the previous query
     for window in WINDOWS:
         start = max(cursor.next_index, size - window)
-        request = wanted.request(start)
+        request = wanted.request(start, audit_calls.view_start(pool.connection))
         entries = read_entries(pool, index, request, cursor.report_damage)
         admitted = deque(
             (entry for entry in entries if wanted.admits(entry.record, own_reads)), RECORDS_SHOWN

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from hsm_pool.client import audit_calls, real_clock
-from hsm_pool.client.audit_records import parse_records
+from hsm_pool.client.audit_records import Entry, read_entries
 from hsm_pool.client.errors import CallIndefinite, PoolUnreachable
 from hsm_pool.client.pool import Pool
 from hsm_pool.client.region_files import condition
@@ -22,7 +22,6 @@ from hsm_pool.common.audit.audit_record import AuditRecord
 from hsm_pool.common.audit.audited_operations import TRAITS
 from hsm_pool.common.azure.region import LINK_CLIENT
 from hsm_pool.errors import AvailabilityError
-from hsm_pool.limits import AUDIT_PAGE_RECORDS_MAX
 from mhsm.audit.v1 import audit_pb2
 
 __all__ = ["AuditedCall", "Calls"]
@@ -77,9 +76,9 @@ class Calls:
 
     def _size(self, partition: int) -> int:
         if _reads_disk(self._pool, partition):
-            from hsm_pool.tools.chaos import log_files  # slow to import
+            from hsm_pool.tools.chaos.log_files import LogFiles  # slow to import
 
-            return log_files.size(self._pool.connection.partitions[partition])
+            return LogFiles(self._pool.connection.partitions[partition]).size()
         return self._pool.call(audit_calls.get_checkpoint(), partition).size
 
     def find(self, operation: str = "", *, name: str = "") -> list[AuditedCall]:
@@ -96,7 +95,7 @@ class Calls:
         records = {}
         for region, pool, starts in self._logs():
             for partition, start in starts.items():
-                for index, record in self._read(pool, partition, start):
+                for _, index, record in self._read(pool, partition, start):
                     key = record.correlation_id if record.is_replicated else (partition, index)
                     records[region, key] = region, record
         ordered = sorted(records.values(), key=lambda entry: (entry[1].time, entry[1].correlation_id))
@@ -125,30 +124,24 @@ class Calls:
                 with Pool.connect(directory, "administrator") as other:
                     yield region, other, dict.fromkeys(self._starts, 0)
 
-    def _read(self, pool: Pool, partition: int, start: int) -> Iterator[tuple[int, AuditRecord]]:
+    def _read(self, pool: Pool, partition: int, start: int) -> Iterator[Entry]:
         if _reads_disk(pool, partition):
-            from hsm_pool.tools.chaos import log_files  # slow to import
+            from hsm_pool.tools.chaos.log_files import LogFiles  # slow to import
 
-            records = log_files.oldest_first(pool.connection.partitions[partition], start, warnings.warn)
-            yield from ((index, record) for index, record in records if record.time >= self._since)
+            yield from LogFiles(pool.connection.partitions[partition]).read(self._since, warnings.warn, start)
             return
-        request = audit_pb2.QueryRecordsRequest(
-            start_index=start, from_time=self._since, page_size=AUDIT_PAGE_RECORDS_MAX
-        )
+        request = audit_pb2.QueryRecordsRequest(start_index=start, from_time=self._since)
         deadline = real_clock.monotonic() + _RESTART_SECONDS
         while True:
             try:
-                page = pool.call(audit_calls.query_records(request), partition)
+                yield from read_entries(pool, partition, request, warnings.warn)
             except _PARTITION_DOWN as error:
                 if real_clock.monotonic() > deadline:
                     error.add_note(f"the audit log of partition {partition} is needed: call heal() first")
                     raise
                 time.sleep(_POLL_SECONDS)
-                continue
-            yield from parse_records(page.records, partition, warnings.warn)
-            if not page.next_page_token:
+            else:
                 return
-            request.page_token = page.next_page_token
 
 
 def _reads_disk(pool: Pool, partition: int) -> bool:

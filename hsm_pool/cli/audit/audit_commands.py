@@ -12,7 +12,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import asdict, replace
 from heapq import merge
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 import click
 from rich.console import Console
@@ -46,16 +46,16 @@ from hsm_pool.cli.common.suggestions import command_line_with, quote
 from hsm_pool.cli.common.terminal import echo, warn
 from hsm_pool.client import audit_calls
 from hsm_pool.client.audit_calls import EXPORT_FILE, ROOT_FILE, partition_directory
-from hsm_pool.client.audit_records import ReportDamage, parse_records
+from hsm_pool.client.audit_records import Entry, read_entries
 from hsm_pool.client.errors import PoolUnreachable
 from hsm_pool.client.pool import Pool
 from hsm_pool.client.transport.outages import Outages
 from hsm_pool.common import effects
-from hsm_pool.common.audit.audit_record import TOKEN_PREFIX, AuditRecord
+from hsm_pool.common.audit.audit_record import TOKEN_PREFIX
 from hsm_pool.data_directory import node_settings
 from hsm_pool.data_directory.pool_files import MACHINE_FORMAT, OWNER_ROOT
 from hsm_pool.errors import AvailabilityError, MHSMError, PoolLocked
-from hsm_pool.limits import AUDIT_PAGE_RECORDS_MAX, PARTITIONS
+from hsm_pool.limits import PARTITIONS
 from hsm_pool.partition.audit.checkpoint import Note
 from hsm_pool.partition.audit.files import parse_json
 from hsm_pool.partition.audit.query import Filter
@@ -66,14 +66,6 @@ _POLL_SECONDS = 0.5
 _PARTITIONS = range(PARTITIONS)
 _QUERY_RECORDS_MAX = 1_000_000
 _partition = partition_option("chosen", multiple=True, help="Read only this partition's log; repeatable.")
-
-
-class Entry(NamedTuple):
-    """An audit record, with the partition whose log has it and its index in that log."""
-
-    partition: int
-    position: int
-    record: AuditRecord
 
 
 @click.group("audit", cls=LazyGroup, sections={"Commands": ["tail query export verify prove verify-proof"]})
@@ -107,14 +99,14 @@ def tail(lines: int, follow: bool, chosen: tuple[int, ...], common: CommonOption
     """
     gaps = Gaps(chosen)
     with common.connect() as pool:
-        next_indexes: dict[int, int] = {}
+        requests: dict[int, audit_pb2.QueryRecordsRequest] = {}
         entries: list[Entry] = []
         outages = Outages(gaps.wanted)
         for index in outages.available:
             with gaps.skip_if_unavailable(outages, index):
                 request = _newest_request(pool, index, lines)
                 entries += read_entries(pool, index, request, gaps.report_damage)
-                next_indexes[index] = request.start_index
+                requests[index] = request
         entries.sort(key=lambda entry: entry.record.time)
         for entry in entries[len(entries) - min(lines, len(entries)) :]:
             _show(entry, as_json=common.as_json)
@@ -122,9 +114,12 @@ def tail(lines: int, follow: bool, chosen: tuple[int, ...], common: CommonOption
             time.sleep(_POLL_SECONDS)
             for index in gaps.wanted:
                 try:
-                    if index not in next_indexes:
-                        next_indexes[index] = _newest_request(pool, index, lines).start_index
-                    next_indexes[index] = _follow(pool, index, next_indexes[index], as_json=common.as_json)
+                    if index not in requests:
+                        requests[index] = _newest_request(pool, index, lines)
+                    for entry in read_entries(pool, index, requests[index], warn):
+                        # Skip the records caused by our own polling, which would never end.
+                        if entry.record.operation != "QueryRecords":
+                            _show(entry, as_json=common.as_json)
                 except MHSMError as error:
                     # When the partition returns, its log continues at the same index.
                     gaps.report_missing(index, error.message)
@@ -135,17 +130,8 @@ def tail(lines: int, follow: bool, chosen: tuple[int, ...], common: CommonOption
 
 def _newest_request(pool: Pool, index: int, count: int) -> audit_pb2.QueryRecordsRequest:
     size = pool.call(audit_calls.get_checkpoint(), index).size
-    return audit_pb2.QueryRecordsRequest(start_index=max(0, size - count))
-
-
-def _follow(pool: Pool, index: int, start_index: int, *, as_json: bool) -> int:
-    """Print a log's records from ``start_index``, and return the index of the next one."""
-    request = audit_pb2.QueryRecordsRequest(start_index=start_index)
-    for entry in list(read_entries(pool, index, request)):
-        # Skip the records caused by our own polling, which would never end.
-        if entry.record.operation != "QueryRecords":
-            _show(entry, as_json=as_json)
-    return request.start_index
+    since = audit_calls.view_start(pool.connection)
+    return audit_pb2.QueryRecordsRequest(start_index=max(0, size - count), from_time=since)
 
 
 @audit_group.command("query")
@@ -251,6 +237,7 @@ def _with_hint_to_stop(common: CommonOptions) -> Iterator[None]:
 
 def _served_entries(pool: Pool, gaps: Gaps, wanted: Filter) -> list[Iterator[Entry]]:
     fields = asdict(wanted) | {"identity": full_identity(wanted.identity, pool.connection.pool_id)}
+    fields["from_time"] = wanted.from_time or audit_calls.view_start(pool.connection)
     outages = Outages(gaps.wanted)
 
     def read_log(index: int) -> Iterator[Entry]:
@@ -262,12 +249,7 @@ def _served_entries(pool: Pool, gaps: Gaps, wanted: Filter) -> list[Iterator[Ent
 
 def _stopped_entries(stopped: StoppedLogs, gaps: Gaps, wanted: Filter) -> list[Iterator[Entry]]:
     valid = replace(wanted, identity=full_identity(wanted.identity, stopped.pool_id)).validated()
-
-    def read_log(index: int) -> Iterator[Entry]:
-        for position, record in stopped.records(index, valid, gaps.report_damage):
-            yield Entry(index, position, record)
-
-    return list(map(read_log, stopped.select(gaps)))
+    return [stopped.entries(index, valid, gaps.report_damage) for index in stopped.select(gaps)]
 
 
 @audit_group.command("export", short_help="Export the logs and checkpoints of all partitions.")
@@ -560,26 +542,6 @@ def _limitations(result: Report) -> Iterator[str]:
         if uncovered > 0:
             records = format_count(uncovered, "record")
             yield f"not checked: {records} after the last checkpoint of partition {log.partition}"
-
-
-def read_entries(
-    pool: Pool, index: int, request: audit_pb2.QueryRecordsRequest, report_damage: ReportDamage = warn
-) -> Iterator[Entry]:
-    """Yield the audit records of partition ``index`` that match the request.
-
-    After the last record, ``request.start_index`` is set to the end of the log, so that the caller can
-    continue from there later.
-    """
-    request.page_size = AUDIT_PAGE_RECORDS_MAX
-    request.from_time = request.from_time or audit_calls.view_start(pool.connection)
-    while True:
-        page = pool.call(audit_calls.query_records(request), index)
-        for position, record in parse_records(page.records, index, report_damage):
-            yield Entry(partition=index, position=position, record=record)
-        request.page_token = page.next_page_token
-        if not request.page_token:
-            request.start_index = page.next_index
-            return
 
 
 def _show(entry: Entry, *, as_json: bool) -> None:

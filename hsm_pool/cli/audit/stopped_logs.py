@@ -15,13 +15,13 @@ from hsm_pool.cli.audit.gaps import Gaps
 from hsm_pool.cli.common.exit_codes import UNREACHABLE, fail
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.client import audit_calls
-from hsm_pool.client.audit_records import ReportDamage, damage_message
+from hsm_pool.client.audit_records import Entry, ReportDamage, parse_entries
 from hsm_pool.client.connection import SUPERVISOR_LOCK, NoConnection, is_locked, load_running
 from hsm_pool.common.audit.audit_export import PEERS_AFTER
-from hsm_pool.common.audit.audit_record import AuditRecord
 from hsm_pool.common.files.regular_files import open_regular_file
 from hsm_pool.data_directory import node_settings, pool_files
-from hsm_pool.partition.audit import files, framing, query
+from hsm_pool.partition.audit import files, query
+from hsm_pool.partition.audit.reader import LogReader
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,21 +40,13 @@ class StoppedLogs:
             fail(f"{self.directory} has no log of the chosen partitions", "omit --partition", UNREACHABLE)
         return gaps.read
 
-    def records(
-        self, partition: int, wanted: query.Filter, report_damage: ReportDamage
-    ) -> Iterator[tuple[int, AuditRecord]]:
-        """Yield the index and content of each matching record, and report those that cannot be read."""
-        for path in files.list_files(self.logs[partition], files.RECORDS):
-            try:
-                os.close(open_regular_file(path, os.O_RDONLY))  # a pipe would block the reader
-                records = (line for _, line in framing.read_records(path))
-                for index, line in enumerate(records, files.first_in_name(path)):
-                    if (record := AuditRecord.parse_or_none(line[: limits.AUDIT_LINE_BYTES_MAX])) is None:
-                        report_damage(damage_message(partition, index))
-                    elif wanted.matches(line):
-                        yield index, record
-            except (OSError, files.Unreadable) as error:
-                report_damage(f"the log of partition {partition} is incomplete: {error}")
+    def entries(self, partition: int, wanted: query.Filter, report_damage: ReportDamage) -> Iterator[Entry]:
+        """Yield the matching records, and report those that cannot be read."""
+        reader = LogReader(
+            self.logs[partition],
+            lambda error: report_damage(f"the log of partition {partition} is incomplete: {error}"),
+        )
+        return parse_entries(partition, query.matching(reader, wanted), report_damage)
 
     def export(self, output: Path, partitions: list[int]) -> None:
         """Copy the partitions' logs to a new directory. Raise OSError."""

@@ -9,9 +9,9 @@ from typing import Final
 
 from starlette.responses import Response
 
-from hsm_pool.cli.audit.audit_commands import Entry, full_identity
+from hsm_pool.cli.audit.audit_commands import full_identity
 from hsm_pool.client import audit_calls
-from hsm_pool.client.audit_records import damage_message
+from hsm_pool.client.audit_records import Entry, damage_message
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.audit.audit_record import TOKEN_PREFIX, AuditRecord
 from hsm_pool.console import permissions

@@ -9,7 +9,7 @@
 
 The header of a record file contains the log's ID, the index of the file's first record, and the Merkle
 frontier (the subtree hashes that summarize all earlier records). With these, root hashes can be computed
-without reading the earlier files.
+without reading the earlier files. The header also summarizes the previous file, which lets a query skip it.
 """
 
 from __future__ import annotations
@@ -19,9 +19,10 @@ import os
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from hsm_pool import limits
+from hsm_pool.partition.audit.summary import Summary
 from hsm_pool.partition.audit.tree import HASH_BYTES
 from security_domain.encoding import canonical
 from security_domain.versions import other_version
@@ -37,6 +38,12 @@ class Unreadable(Exception):
     """An audit log file is malformed."""
 
 
+class FileSummary(NamedTuple):
+    first: int
+    """The index of the file's first record."""
+    summary: Summary
+
+
 @dataclass(frozen=True, slots=True)
 class Header:
     """The first line of a file of audit records, which gives the file's position in the log."""
@@ -46,6 +53,8 @@ class Header:
     frontier: tuple[bytes, ...]
     sequence: int
     """The sequence number of the last committed transaction whose audit records are in earlier files."""
+    previous: FileSummary | None = None
+    """None in a log's first file. Release 1.9 and earlier do not write this field, and ignore it."""
 
     def line(self) -> bytes:
         """Serialize the header as one line of JSON, including the newline."""
@@ -56,6 +65,8 @@ class Header:
             "log": self.log_id,
             "sequence": self.sequence,
         }
+        if self.previous:
+            value["previous"] = {"first": self.previous.first, **self.previous.summary.document()}
         return canonical(value) + b"\n"
 
     @staticmethod
@@ -74,7 +85,10 @@ class Header:
                 )
             frontier = tuple(bytes.fromhex(root) for root in value["frontier"])
             first, sequence = parse_index(value["first"]), parse_index(value["sequence"])
-            header = Header(str(value["log"]), first, frontier, sequence)
+            previous = None
+            if (document := value.get("previous")) is not None:
+                previous = FileSummary(parse_index(document["first"]), Summary.from_document(document))
+            header = Header(str(value["log"]), first, frontier, sequence, previous)
         except (ValueError, KeyError, TypeError):
             raise Unreadable(f"{name} does not begin with a valid audit log header") from None
         if len(frontier) != first.bit_count() or any(len(root) != HASH_BYTES for root in frontier):

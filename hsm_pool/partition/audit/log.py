@@ -26,8 +26,9 @@ from hsm_pool import limits
 from hsm_pool.common.files.atomic_write import fsync_path
 from hsm_pool.errors import AuditUnavailable
 from hsm_pool.partition.audit import files, framing, reopening
-from hsm_pool.partition.audit.files import Header
+from hsm_pool.partition.audit.files import FileSummary, Header
 from hsm_pool.partition.audit.record import own_record
+from hsm_pool.partition.audit.summary import Summary
 from hsm_pool.partition.audit.tree import Forgotten, Tree, leaf_hash
 
 _log = structlog.get_logger()
@@ -88,6 +89,8 @@ class AuditLog:
         self._size = 0
         self._unhashed: list[bytes] = []
         """The records that have been written to the file but not yet added to the Merkle tree."""
+        self._summary = Summary()
+        """The summary of the current file, without the unhashed records."""
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._open()
         self._thread = threading.Thread(target=self._run, name="audit-sync", daemon=True)
@@ -201,6 +204,7 @@ class AuditLog:
 
     def _current_tree(self) -> Tree:
         """Return the Merkle tree after hashing the new records into it. The caller must hold the lock."""
+        self._summary = self._summary.merge(Summary.of(self._unhashed))
         for record in self._unhashed:
             self._tree.append(leaf_hash(record))
         self._unhashed.clear()
@@ -250,6 +254,7 @@ class AuditLog:
         self._tree = Tree(header.first, header.frontier)
         for record in records:
             self._tree.append(leaf_hash(record))
+        self._summary = Summary.of(records)
         self.file, self._size = path, self._tree.size
         self._file = os.open(path, os.O_WRONLY | os.O_APPEND)
         self._offset = os.fstat(self._file).st_size
@@ -257,7 +262,9 @@ class AuditLog:
         self._dirty.set()
 
     def _begin_file(self) -> None:
-        header = Header(self.log_id, self._size, self._current_tree().frontier(), self.sequence).line()
+        frontier = self._current_tree().frontier()
+        previous = FileSummary(files.first_in_name(self.file), self._summary) if self._size else None
+        header = Header(self.log_id, self._size, frontier, self.sequence, previous).line()
         path = self.directory / files.records_name(self._size)
         # Create the file atomically, because a file without its header cannot be hashed.
         temporary = path.with_suffix(".new")
@@ -274,6 +281,7 @@ class AuditLog:
                 partial.unlink(missing_ok=True)
             raise
         self.file, self._file, self._offset = path, descriptor, len(header)
+        self._summary = Summary()
 
     def _rotate(self) -> None:
         """Start a new record file. If that fails, for example on a full disk, keep using the current file."""

@@ -1,8 +1,9 @@
-"""Reads and filters audit records from disk, in order."""
+"""Filters the audit records on disk, and divides the results into pages."""
 
 from __future__ import annotations
 
 import re
+import sys
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from datetime import datetime
@@ -11,17 +12,12 @@ from pathlib import Path
 from hsm_pool import limits
 from hsm_pool.common.audit.audit_record import AuditRecord
 from hsm_pool.errors import InvalidField
-from hsm_pool.partition.audit import files, framing
+from hsm_pool.partition.audit import files
+from hsm_pool.partition.audit.reader import LogReader
+from hsm_pool.partition.audit.summary import RESET, Summary
 
 _TIME = re.compile(r"(\d{4}-\d\d-\d\d)(?:T(\d\d)(?::(\d\d)(?::(\d\d)(?:\.(\d{1,3}))?)?)?Z?)?", re.ASCII)
 _TEXT = re.compile(r"[ -~]{0,200}")
-_RECORDS_PER_OFFSET = 256
-_OFFSETS_MAX = 16_384
-
-Offsets = dict[tuple[int, int], int]
-"""A sparse index of one log, so that paging does not rescan a file. It maps the indexes of a file's first
-record and of a later record to the later record's position in the file.
-"""
 
 
 def normalize_time(text: str) -> str:
@@ -75,6 +71,14 @@ class Filter:
         from_time = _parse_time(self.from_time, "from_time")
         return replace(self, from_time=from_time, until_time=_parse_time(self.until_time, "until_time"))
 
+    def excludes(self, summary: Summary) -> bool:
+        """Return whether none of the summarized records can match."""
+        return (
+            summary.latest < self.from_time
+            or "" < self.until_time <= summary.earliest
+            or (self.operation_name == RESET and not summary.has_reset)
+        )
+
     def matches(self, line: bytes) -> bool:
         """A damaged record matches every filter, so that the caller can report it."""
         record = AuditRecord.parse_or_none(line)
@@ -105,46 +109,43 @@ def first_index(directory: Path) -> int:
     return files.first_in_name(existing[0]) if existing else 0
 
 
-def records_from(directory: Path, start: int, offsets: Offsets | None = None) -> Iterator[tuple[int, bytes]]:
+def records_from(directory: Path, start: int) -> Iterator[tuple[int, bytes]]:
     """Yield (index, record) starting at ``start``, skipping records that are no longer retained."""
-    existing = files.list_files(directory, files.RECORDS)
-    firsts = [files.first_in_name(path) for path in existing]
-    begin = max((number for number, first in enumerate(firsts) if first <= start), default=0)
-    offsets = {} if offsets is None else offsets
-    if len(offsets) > _OFFSETS_MAX:
-        offsets.clear()
-    nearest = max(start - 1, 0) // _RECORDS_PER_OFFSET * _RECORDS_PER_OFFSET
-    for path, first in zip(existing[begin:], firsts[begin:], strict=True):
-        offset = offsets.get((first, nearest), 0)
-        if offset and not framing.starts_record(path, offset):
-            offset = 0  # the file was modified
-        entries = framing.read_records(path, offset)
-        for index, (position, record) in enumerate(entries, start=nearest if offset else first):
-            if index % _RECORDS_PER_OFFSET == 0:
-                offsets[first, index] = position
-            if index >= start:
-                yield index, record
+    return LogReader(directory).records(start)
 
 
-def page(
-    directory: Path, start: int, end: int, size: int, wanted: Filter, offsets: Offsets | None = None
-) -> Page:
+def matching(
+    reader: LogReader, wanted: Filter, start: int = 0, end: int = sys.maxsize
+) -> Iterator[tuple[int, bytes]]:
+    """Yield (index, record) for every match from index ``start`` to before index ``end``."""
+    return ((index, record) for index, record in _scan(reader, wanted, start, end) if record is not None)
+
+
+def page(reader: LogReader, start: int, end: int, size: int, wanted: Filter) -> Page:
     """Return at most ``size`` audit records that match the filter ``wanted``.
 
     The search starts at index ``start`` and stops before index ``end``. Each call scans a limited number of
     records, so a page can be short even though more matches follow.
     """
     records: list[tuple[int, bytes]] = []
-    if start >= end:  # later lines may belong to a write that is rolled back
-        return Page(records, start, more=False)
-    page_bytes, next_index, is_unfiltered = 0, start, wanted == Filter()
-    for examined, (index, record) in enumerate(records_from(directory, start, offsets)):
+    page_bytes, next_index = 0, start
+    for examined, (index, record) in enumerate(_scan(reader, wanted, start, end)):
         at_scan_limit = examined >= limits.AUDIT_SCAN_RECORDS_MAX
-        if index >= end or len(records) == size or page_bytes >= limits.AUDIT_PAGE_BYTES or at_scan_limit:
-            return Page(records, next_index, more=index < end)
+        if len(records) == size or page_bytes >= limits.AUDIT_PAGE_BYTES or at_scan_limit:
+            return Page(records, next_index, more=True)
         next_index = index + 1
-        if is_unfiltered or wanted.matches(record):
-            records.append((index, record[: limits.AUDIT_LINE_BYTES_MAX]))
+        if record is not None:
+            records.append((index, record))
             page_bytes += len(record)
     # If damage has merged records, the files end before ``end``.
     return Page(records, next_index, more=False)
+
+
+def _scan(reader: LogReader, wanted: Filter, start: int, end: int) -> Iterator[tuple[int, bytes | None]]:
+    """Yield each index that was examined, with its record if that matches."""
+    if start >= end:
+        return
+    is_unfiltered = wanted == Filter()
+    for index, record in reader.scan(start, end, None if is_unfiltered else wanted.excludes):
+        line = record and record[: limits.AUDIT_LINE_BYTES_MAX]
+        yield index, line if line and (is_unfiltered or wanted.matches(line)) else None

@@ -25,6 +25,7 @@ from hsm_pool.partition.audit.checkpoint import CheckpointInvalid, Note, Signer,
 from hsm_pool.partition.audit.checkpoint_scan import CheckpointScan
 from hsm_pool.partition.audit.history import CheckpointHistory
 from hsm_pool.partition.audit.log import AuditLog
+from hsm_pool.partition.audit.reader import LogReader
 from hsm_pool.partition.audit.record import own_record
 from hsm_pool.partition.audit.removal import Removals
 from hsm_pool.partition.audit.signers import Signers
@@ -56,6 +57,7 @@ class AuditTrail:
         self.partition = settings.index
         directory = Path(settings.audit_directory)
         self.log = AuditLog(directory, self.identity, settings.index, settings.audit_failure)
+        self.reader = LogReader(directory)
         self.signer = Signer(attester, settings.pool_id, settings.index, incarnation)
         self.history = CheckpointHistory(directory)
         retention_bytes = settings.audit_retention_mebibytes * 1024 * 1024

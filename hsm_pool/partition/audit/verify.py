@@ -14,6 +14,7 @@ from __future__ import annotations
 import bisect
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field
+from itertools import pairwise
 from pathlib import Path
 
 from cryptography import x509
@@ -30,6 +31,7 @@ from hsm_pool.partition.audit.lost_logs import Anchor, LostLog
 from hsm_pool.partition.audit.mutations import Mutations
 from hsm_pool.partition.audit.retention import Claims
 from hsm_pool.partition.audit.signers import Signers
+from hsm_pool.partition.audit.summary import Summary
 from hsm_pool.partition.audit.tree import Tree, leaf_hash
 from hsm_pool.partition.audit.witness import read_peers
 
@@ -303,14 +305,14 @@ class Verifier:
         mutations = self._mutations.for_log(partition, first.sequence)
         position = _compare(tree, pending, position, comparison)
         covered_sequence = first.sequence
-        for path in paths:
+        for before, path in pairwise([paths[0], *paths]):
             header = files.read_header(path)
             if header.log_id != first.log_id or header.first != tree.size:
                 self._add_finding(
                     partition, f"{path.name}: records before it are missing, or it belongs to another log"
                 )
                 return
-            if header.frontier != tree.frontier():
+            if header.frontier != tree.frontier() or (before != path and _misstates(header, before)):
                 self._add_finding(partition, f"{path.name}: its header does not match the preceding records")
             for record in files.read_lines(path, skip_header=True):
                 tree.append(leaf_hash(record))
@@ -320,10 +322,11 @@ class Verifier:
                     self._claims.add_record(partition, record, sequence, tree.size)
                 elif not record.startswith(b'{"'):
                     self._add_finding(partition, f"record {tree.size - 1} is not a JSON object")
-                before = position
-                position = _compare(tree, pending, before, comparison)
-                if _OWN in (anchor.source for anchor in pending[before:position]):
-                    covered_sequence = mutations.span[1]
+                if position < len(pending) and pending[position].checkpoint.size == tree.size:
+                    reached = position
+                    position = _compare(tree, pending, reached, comparison)
+                    if any(anchor.source == _OWN for anchor in pending[reached:position]):
+                        covered_sequence = mutations.span[1]
             tree.forget(tree.size)
         for anchor in pending[position:]:
             comparison.beyond(anchor, tree.size)
@@ -348,6 +351,13 @@ class Verifier:
             if log.first_checkpoint > boundary.first_checkpoint:
                 what = f"checkpoints {boundary.first_checkpoint} to {log.first_checkpoint - 1} were removed"
                 self._add_finding(log.partition, what)
+
+
+def _misstates(header: files.Header, before: Path) -> bool:
+    """Return whether a header has a wrong summary of the file before it, which could hide records."""
+    return header.previous is not None and header.previous.summary != Summary.of(
+        files.read_lines(before, skip_header=True)
+    )
 
 
 def _compare(tree: Tree, pending: list[Anchor], position: int, comparison: Comparison) -> int:

@@ -7,24 +7,38 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import datetime, timedelta
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 from hsm_pool import limits
 from hsm_pool.client import audit_calls
-from hsm_pool.client.audit_records import parse_records
+from hsm_pool.client.audit_records import read_entries
 from hsm_pool.client.calls import Call
 from hsm_pool.client.pool import Pool
 from hsm_pool.common import timestamps
 from hsm_pool.common.audit.audit_record import AuditRecord
 from hsm_pool.errors import AccessError, MHSMError, NotFresh, Overloaded
+from hsm_pool.partition.audit.summary import RESET
 from mhsm.audit.v1 import audit_pb2
 
 T = TypeVar("T")
 _ATTEMPTS_MAX: Final = 4
 _RETRY_SECONDS: Final = 0.25
+_PROGRESS_RECORDS: Final = 1000
 _CLOCK_SKEW: Final = timedelta(seconds=limits.CLOCK_SKEW_SECONDS_MAX)
-_DISORDER: Final = timedelta(minutes=5)
-"""More than any request takes. A record has the time when its request began, but is written at the end."""
+
+
+class _Retrying:
+    """The client retries only the calls that any partition can serve."""
+
+    def __init__(self, pool: Pool) -> None:
+        self._pool = pool
+
+    def call(self, call: Call[T], partition: int) -> T:
+        for _ in range(_ATTEMPTS_MAX - 1):
+            with suppress(NotFresh, Overloaded):
+                return self._pool.call(call, partition)
+            time.sleep(_RETRY_SECONDS)
+        return self._pool.call(call, partition)
 
 
 class Logs:
@@ -37,13 +51,13 @@ class Logs:
     """
 
     def __init__(self, pool: Pool, report_gap: Callable[[str], None]) -> None:
-        self._pool, self._report_gap = pool, report_gap
+        self._pool, self._report_gap = _Retrying(pool), report_gap
         self._indexes: dict[int, range] = {}
         self._since = self._until = ""
         errors = {}
         for partition in range(limits.PARTITIONS):
             try:
-                status = self._call(audit_calls.get_checkpoint(), partition)
+                status = self._pool.call(audit_calls.get_checkpoint(), partition)
             except AccessError:
                 raise
             except MHSMError as error:
@@ -58,14 +72,20 @@ class Logs:
             self._report_missing(partition, failure.reason)
 
     def after_last_reset(self, until: str) -> str:
-        """Return the time that follows the last reset before ``until``, or "" if there is none."""
+        """Return the time that follows the last reset before ``until``, or "" if there is none.
+
+        A partition reads only the blocks of its log that contain a reset.
+        """
         times = []
         for partition, indexes in self._indexes.items():
             with self._reading(partition):
                 for end in range(indexes.stop, indexes.start, -limits.AUDIT_SCAN_RECORDS_MAX):
-                    window = range(max(indexes.start, end - limits.AUDIT_SCAN_RECORDS_MAX), end)
-                    pages = self._pages(partition, window, operation_name="Reset", until_time=until)
-                    resets = (record for page in pages for record in self._parse(partition, page))
+                    start = max(indexes.start, end - limits.AUDIT_SCAN_RECORDS_MAX)
+                    request = audit_pb2.QueryRecordsRequest(
+                        start_index=start, operation_name=RESET, until_time=until
+                    )
+                    entries = read_entries(self._pool, partition, request, self._report_gap, end)
+                    resets = (entry.record for entry in entries)
                     if committed := [reset.time for reset in resets if reset.is_replicated]:
                         times.append(_shift(max(committed), timedelta(milliseconds=1)))
                         break
@@ -75,19 +95,19 @@ class Logs:
         """Restrict :meth:`read` to a period, and return the number of records that it will examine."""
         self._since, self._until = since, until
         self._check_beginnings()
-        for partition, indexes in self._indexes.items():
+        for partition, indexes in self._indexes.items() if since else ():
             with self._reading(partition):
-                low, high = indexes.start, indexes.stop
-                while since and high - low > limits.AUDIT_PAGE_RECORDS_MAX:
-                    middle = (low + high) // 2
-                    found = self._time_at(partition, middle)
-                    is_before = bool(found) and _shift(found, _DISORDER) < since
-                    low, high = (middle, high) if is_before else (low, middle)
-                self._indexes[partition] = range(low, indexes.stop)
+                request = audit_pb2.QueryRecordsRequest(
+                    start_index=indexes.start, from_time=since, page_size=1
+                )
+                entries = read_entries(self._pool, partition, request, _ignore, indexes.stop)
+                first = next((entry.position for entry in entries), indexes.stop)
+                # If the record before the period is missing or damaged, it may have been in the period.
+                self._indexes[partition] = range(max(indexes.start, first - 1), indexes.stop)
         return sum(map(len, self._indexes.values()))
 
     def read(self, advance: Callable[[int], None]) -> Iterator[AuditRecord]:
-        """Yield each request's record once. ``advance`` is called with the size of each page."""
+        """Yield each request's record once. ``advance`` is called with numbers of records examined."""
         streams = [self._read_partition(partition, advance) for partition in self._indexes]
         yield from heapq.merge(*streams, key=lambda record: record.time)
 
@@ -97,9 +117,9 @@ class Logs:
         active: dict[int, list[str]] = {partition: [] for partition in self._indexes}
         for partition, indexes in self._indexes.items():
             with self._reading(partition):
-                page = next(self._pages(partition, indexes), [])
-                # :meth:`read` reports the damage that can affect the period.
-                for index, record in parse_records(page, partition, lambda _: None):
+                request = audit_pb2.QueryRecordsRequest(start_index=indexes.start)
+                end = min(indexes.stop, indexes.start + limits.AUDIT_PAGE_RECORDS_MAX)
+                for _, index, record in read_entries(self._pool, partition, request, _ignore, end):
                     begins.setdefault(partition, record.time)
                     for peer, times in active.items():
                         if _implies_running(peer, index, record):
@@ -114,49 +134,31 @@ class Logs:
         origins = {partition}
         if partition == min(self._indexes):
             origins |= set(range(limits.PARTITIONS)) - self._indexes.keys()
-        remaining = len(self._indexes[partition])
+        indexes = self._indexes[partition]
+        remaining = len(indexes)
+
+        def report_damage(message: str) -> None:
+            nonlocal remaining
+            remaining -= 1
+            self._report_gap(message)
+
+        # Without a filter, the count shows whether records are missing.
+        request = audit_pb2.QueryRecordsRequest(start_index=indexes.start)
+        entries = read_entries(self._pool, partition, request, report_damage, indexes.stop)
         with self._reading(partition):
-            for page in self._pages(partition, self._indexes[partition]):
-                for record in self._parse(partition, page):
-                    if record.time < self._since or record.partition not in origins:
-                        continue
-                    if record.lost_records:
-                        self._report_gap(f"partition {partition} lost records before {record.time}")
-                    if not self._until or record.time < self._until:
-                        yield record
-                remaining -= len(page)
-                advance(len(page))
+            for count, (_, _, record) in enumerate(entries, start=1):
+                remaining -= 1
+                if count % _PROGRESS_RECORDS == 0:
+                    advance(_PROGRESS_RECORDS)
+                if record.time < self._since or record.partition not in origins:
+                    continue
+                if record.lost_records:
+                    self._report_gap(f"partition {partition} lost records before {record.time}")
+                if not self._until or record.time < self._until:
+                    yield record
+            advance(len(indexes) % _PROGRESS_RECORDS)
             if remaining:
                 self._report_gap(f"{remaining} records are missing from the log of partition {partition}")
-
-    def _pages(self, partition: int, indexes: range, **filters: Any) -> Iterator[list[audit_pb2.AuditRecord]]:
-        request = audit_pb2.QueryRecordsRequest(
-            start_index=indexes.start, page_size=limits.AUDIT_PAGE_RECORDS_MAX, **filters
-        )
-        while request.start_index < indexes.stop:
-            page = self._call(audit_calls.query_records(request), partition)
-            yield [entry for entry in page.records if entry.index < indexes.stop]
-            if page.next_index <= request.start_index:
-                return
-            request.start_index = page.next_index
-
-    def _parse(self, partition: int, page: list[audit_pb2.AuditRecord]) -> Iterator[AuditRecord]:
-        return (record for _, record in parse_records(page, partition, self._report_gap))
-
-    def _time_at(self, partition: int, index: int) -> str:
-        """Return "" if the record is missing or damaged."""
-        request = audit_pb2.QueryRecordsRequest(start_index=index, page_size=1)
-        records = self._call(audit_calls.query_records(request), partition).records
-        record = AuditRecord.parse_or_none(records[0].json) if records else None
-        return record.time if record else ""
-
-    def _call(self, call: Call[T], partition: int) -> T:
-        """Call one partition. The client retries only the calls that any partition can serve."""
-        for _ in range(_ATTEMPTS_MAX - 1):
-            with suppress(NotFresh, Overloaded):
-                return self._pool.call(call, partition)
-            time.sleep(_RETRY_SECONDS)
-        return self._pool.call(call, partition)
 
     @contextmanager
     def _reading(self, partition: int) -> Iterator[None]:
@@ -167,6 +169,10 @@ class Logs:
 
     def _report_missing(self, partition: int, reason: str) -> None:
         self._report_gap(f"the log of partition {partition} could not be read ({reason})")
+
+
+def _ignore(_: str) -> None:
+    """:meth:`Logs.read` reports the damage that can affect the period."""
 
 
 def _implies_running(partition: int, index: int, record: AuditRecord) -> bool:

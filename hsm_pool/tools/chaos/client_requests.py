@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from itertools import islice
 from typing import Final, NamedTuple
 
 from hsm_pool.client.connection import Connection, PartitionConnection
@@ -10,7 +11,7 @@ from hsm_pool.common.audit.audit_record import AuditRecord
 from hsm_pool.common.audit.audited_operations import Effect
 from hsm_pool.common.azure.region import LINK_CLIENT
 from hsm_pool.limits import AUDIT_SCAN_RECORDS_MAX
-from hsm_pool.tools.chaos import log_files
+from hsm_pool.tools.chaos.log_files import LogFiles, LogUnavailable
 
 ADMINISTRATOR: Final = "client/administrator"
 """The principal of the fixtures, the status and the other tools."""
@@ -21,8 +22,7 @@ _OUTSIDE_DATA_PLANE: Final = frozenset(
 )
 """These count too. The cloud process sends other requests outside the data plane even if no program runs."""
 _EARLIER_REQUESTS: Final = 200
-"""How far each log is read beyond the period. A record has the time when its request began, but is written
-at the end, so the logs are only roughly in order."""
+"""How many requests from before the period are read in each log."""
 
 
 class Request(NamedTuple):
@@ -54,24 +54,25 @@ def read(connection: Connection, since: str) -> list[Request]:
 
 
 def _read_log(partition: PartitionConnection, since: str) -> Iterator[Request]:
-    earlier = 0
-    for count, record in enumerate(log_files.newest_first(partition), start=1):
-        is_earlier = record.time < since
+    log = LogFiles(partition)
+    period = [entry.record for entry in islice(log.read(since, lambda _: None), AUDIT_SCAN_RECORDS_MAX + 1)]
+    if len(period) > AUDIT_SCAN_RECORDS_MAX:
+        raise LogUnavailable(
+            f"partition {partition.index} has more than {AUDIT_SCAN_RECORDS_MAX} new audit records"
+        )
+    yield from _requests(period)
+    earlier = (record for record in islice(log.newest_first(), AUDIT_SCAN_RECORDS_MAX) if record.time < since)
+    yield from islice(_requests(earlier), _EARLIER_REQUESTS)
+
+
+def _requests(records: Iterable[AuditRecord]) -> Iterator[Request]:
+    for record in records:
         if is_request(record) and record.principal != ADMINISTRATOR:
-            client = record.identity, record.user_agent
-            is_write = record.traits.effect is not Effect.NONE
             yield Request(
                 record.time,
                 record.partition,
-                client,
+                (record.identity, record.user_agent),
                 is_rest=bool(record.uri),
-                is_write=is_write,
+                is_write=record.traits.effect is not Effect.NONE,
                 was_unavailable=record.code == "UNAVAILABLE" and "injectedFault" not in record.properties,
-            )
-            earlier += is_earlier
-        if earlier == _EARLIER_REQUESTS or (count >= AUDIT_SCAN_RECORDS_MAX and is_earlier):
-            return
-        if count >= AUDIT_SCAN_RECORDS_MAX:
-            raise log_files.LogUnavailable(
-                f"partition {partition.index} has more than {AUDIT_SCAN_RECORDS_MAX} new audit records"
             )

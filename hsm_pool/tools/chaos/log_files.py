@@ -3,47 +3,47 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import suppress
 from pathlib import Path
 
-from hsm_pool.client.audit_records import ReportDamage, damage_message
+from hsm_pool.client.audit_records import Entry, ReportDamage, parse_entries
 from hsm_pool.client.connection import PartitionConnection
 from hsm_pool.common.audit.audit_record import AuditRecord
 from hsm_pool.partition.audit import files, framing, query
+from hsm_pool.partition.audit.reader import BLOCK_RECORDS, LogReader
 
 
 class LogUnavailable(OSError):
     """The records that are needed cannot be read on this machine."""
 
 
-def oldest_first(
-    partition: PartitionConnection, start: int, report_damage: ReportDamage
-) -> Iterator[tuple[int, AuditRecord]]:
-    """Yield the index and content of each readable record, from the index ``start``."""
-    for index, line in query.records_from(_directory(partition), start):
-        if record := AuditRecord.parse_or_none(line):
-            yield index, record
-        else:
-            report_damage(damage_message(partition.index, index))
+class LogFiles:
+    """One partition's log. The constructor and the methods raise OSError if it cannot be read."""
+
+    def __init__(self, partition: PartitionConnection) -> None:
+        self._partition = partition.index
+        self._reader = LogReader(_directory(partition), _raise_unless_removed)
+
+    def size(self) -> int:
+        """Return the index of the next record."""
+        first = files.first_in_name(files.list_files(self._reader.directory, files.RECORDS)[-1])
+        return first + sum(1 for _ in self._reader.records(first))
+
+    def read(self, since: str, report_damage: ReportDamage, start: int = 0) -> Iterator[Entry]:
+        """Yield the readable records from the time ``since`` and the index ``start``, in log order."""
+        lines = query.matching(self._reader, query.Filter(since), start)
+        return parse_entries(self._partition, lines, report_damage)
+
+    def newest_first(self) -> Iterator[AuditRecord]:
+        """Yield the readable records in reverse log order."""
+        window = 4 * BLOCK_RECORDS
+        for end in range(self.size(), query.first_index(self._reader.directory), -window):
+            lines = [line for _, line in self._reader.records(max(0, end - window), end)]
+            yield from filter(None, map(AuditRecord.parse_or_none, reversed(lines)))
 
 
-def size(partition: PartitionConnection) -> int:
-    """Return the index of the next record."""
-    directory = _directory(partition)
-    first = files.first_in_name(files.list_files(directory, files.RECORDS)[-1])
-    return first + sum(1 for _ in query.records_from(directory, first))
-
-
-def newest_first(partition: PartitionConnection) -> Iterator[AuditRecord]:
-    """Yield the readable records, or raise OSError."""
-    for path in reversed(files.list_files(_directory(partition), files.RECORDS)):
-        lines = []
-        with suppress(FileNotFoundError):  # the partition has just removed its oldest file
-            try:
-                lines = [line for _, line in framing.read_records(path)]
-            except files.Unreadable as error:
-                raise LogUnavailable(str(error)) from None
-        yield from filter(None, map(AuditRecord.parse_or_none, reversed(lines)))
+def _raise_unless_removed(error: Exception) -> None:
+    if not isinstance(error, FileNotFoundError):  # the partition has just removed its oldest file
+        raise LogUnavailable(str(error)) from None
 
 
 class Tail:

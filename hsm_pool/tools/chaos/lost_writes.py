@@ -21,8 +21,8 @@ from functools import partial
 from typing import Final, Self
 
 from hsm_pool.client import audit_calls, real_clock
+from hsm_pool.client.audit_records import read_entries
 from hsm_pool.client.pool import Pool
-from hsm_pool.common.audit.audit_record import AuditRecord
 from hsm_pool.errors import (
     AccessError,
     KeyNotFound,
@@ -34,7 +34,6 @@ from hsm_pool.errors import (
     StateError,
     VaultNotFound,
 )
-from hsm_pool.limits import AUDIT_PAGE_RECORDS_MAX
 from hsm_pool.partition.core.access.roles import CRYPTO_AUDITOR
 from hsm_pool.tools.chaos.checkers.committed import Committed, State
 from hsm_pool.tools.chaos.gate import Gate
@@ -211,21 +210,15 @@ class LostWrites:
     def _read_log(self, index: int, log: Committed) -> None:
         """Add the records that have not been read yet from a partition's audit log."""
         applied = self._client.partition_status(index).applied_sequence
-        request = audit_pb2.QueryRecordsRequest(
-            start_index=self._next_record[index], page_size=AUDIT_PAGE_RECORDS_MAX
-        )
-        while True:
-            page = self._client.call(audit_calls.query_records(request), index)
-            for record in page.records:
-                if parsed := AuditRecord.parse_or_none(record.json):
-                    log.add(parsed)
-                else:
-                    log.has_gap = True
-                self._next_record[index] = record.index + 1
-            if not page.next_page_token:
-                log.has_gap |= log.sequence < applied
-                return
-            request.page_token = page.next_page_token
+
+        def note_damage(_: str) -> None:
+            log.has_gap = True
+
+        request = audit_pb2.QueryRecordsRequest(start_index=self._next_record[index])
+        for entry in read_entries(self._client, index, request, note_damage):
+            log.add(entry.record)
+            self._next_record[index] = entry.position + 1
+        log.has_gap |= log.sequence < applied
 
     def _compare_objects(self, log_index: int, log: Committed) -> list[str]:
         expected = dict(log.objects)

@@ -20,12 +20,12 @@ from typing import Any, Final
 
 from hsm_pool import limits
 from hsm_pool.client import audit_calls, calls, real_clock, region_findings, region_pair, tokens
+from hsm_pool.client.audit_records import read_entries
 from hsm_pool.client.builders import testing_calls
 from hsm_pool.client.connection import Connection, NoConnection, load_running
 from hsm_pool.client.pool import Pool
 from hsm_pool.cloud.client import CloudClient
 from hsm_pool.common import held_faults
-from hsm_pool.common.audit.audit_record import AuditRecord
 from hsm_pool.common.audit.audited_operations import Effect
 from hsm_pool.common.files.atomic_write import write_atomically
 from hsm_pool.data_directory import development_client
@@ -211,24 +211,22 @@ def _log_sizes(pool: Pool) -> list[int]:
     return [log.size for log in logs]
 
 
+def _reject(reason: str) -> None:
+    raise _NotReusable(reason)
+
+
 def _check_logs(pool: Pool, positions_file: Path) -> None:
     starts, ends = json.loads(positions_file.read_bytes()), _log_sizes(pool)
     if sum(ends) - sum(starts) > limits.REUSE_AUDIT_RECORDS_MAX:
         raise _NotReusable(f"an earlier run left more than {limits.REUSE_AUDIT_RECORDS_MAX:,} audit records")
     for index, (start, end) in enumerate(zip(starts, ends, strict=True)):
-        request = audit_pb2.QueryRecordsRequest(start_index=start, page_size=limits.AUDIT_PAGE_RECORDS_MAX)
-        while request.start_index < end:
-            page = pool.call(audit_calls.query_records(request), index)
-            if not page.records:
-                raise _NotReusable("the audit log is incomplete")
-            for entry in page.records:
-                record = AuditRecord.parse_or_none(entry.json)
-                if record is None:
-                    raise _NotReusable(f"audit record {entry.index} of partition {index} is damaged")
-                # A request that was rejected has changed nothing, but one that failed may have.
-                if record.traits.effect is Effect.LASTING and record.status not in {401, 403, 404}:
-                    raise _NotReusable(f"a reset does not undo the operation {record.operation}")
-            request.start_index = page.next_index
+        request = audit_pb2.QueryRecordsRequest(start_index=start)
+        for _, _, record in read_entries(pool, index, request, _reject, end):
+            # A request that was rejected has changed nothing, but one that failed may have.
+            if record.traits.effect is Effect.LASTING and record.status not in {401, 403, 404}:
+                raise _NotReusable(f"a reset does not undo the operation {record.operation}")
+        if request.start_index < end:
+            raise _NotReusable("the audit log is incomplete")
     positions_file.write_text(json.dumps(ends))
 
 

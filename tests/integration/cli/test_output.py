@@ -16,7 +16,7 @@ import click
 import pytest
 from click.testing import CliRunner, Result
 
-from hsm_pool.cli.audit.audit_commands import Entry, _show
+from hsm_pool.cli.audit.audit_commands import _show
 from hsm_pool.cli.common import plain_table
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.options import CommonOptions
@@ -24,6 +24,7 @@ from hsm_pool.cli.common.output import report
 from hsm_pool.cli.keys.key_output import show_keys
 from hsm_pool.cli.main import mhsm
 from hsm_pool.cli.pool import pools_command, setup_command, status_command
+from hsm_pool.client.audit_records import Entry
 from hsm_pool.common.audit.audit_record import AuditRecord
 from hsm_pool.node.etcd import etcd_binary
 from hsm_pool.status.inspection import Report

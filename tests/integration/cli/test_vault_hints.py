@@ -10,6 +10,7 @@ from collections.abc import Callable
 import pytest
 from click.testing import CliRunner, Result
 
+from hsm_pool import limits
 from hsm_pool.cli.main import mhsm
 from hsm_pool.cli.pool.programs import run_report
 from hsm_pool.client.connection import load_connection
@@ -47,6 +48,18 @@ def explanation(
     printed = capsys.readouterr()
     assert printed.out == ""
     return printed.err.splitlines()
+
+
+@pytest.mark.parametrize("limit", ["AUDIT_SCAN_RECORDS_MAX", "AUDIT_PAGE_RECORDS_MAX"])
+def test_a_denial_beyond_the_first_page_is_explained(
+    pool: InProcessPool, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, limit: str
+) -> None:
+    monkeypatch.setattr(limits, limit, 2)
+    began_ms, program = time.time_ns() // 1_000_000, RestClient(pool, name="program")
+    for vault in ("early", "early", "early", "late"):
+        assert VaultClient(program, vault)("GET", "/secrets/one").status == 403
+    run_report.explain_denials(load_connection(pool.directory), began_ms, temporary=False)
+    assert "a request to vault late was denied" in capsys.readouterr().err
 
 
 def test_a_denial_is_explained_by_the_state_of_the_vault(

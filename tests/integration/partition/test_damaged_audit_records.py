@@ -90,13 +90,14 @@ def test_the_access_report(api_pool, damaged):
     gaps = []
     with api_pool.client("administrator") as administrator:
         logs = Logs(administrator, gaps.append)
-        logs.select("2020", "")
+        logs.select("2020-01-01T00:00:00.000Z", "")
         assert [record.object_id for record in logs.read(lambda _: None)].count("intact") == INTACT
     assert (named_in(str(gaps)), len(gaps)) == (damaged, len(damaged))
 
 
 def test_the_diagnostic_feed(api_pool, damaged):
-    page = read_page(api_pool.servers[0].partition.audit.log, "", "", "", {})
+    trail = api_pool.servers[0].partition.audit
+    page = read_page(trail.log, "", "", "", trail.reader)
     assert [record["properties"].get("keyName") for record in page["records"]].count("intact") == INTACT
     assert (page["damaged"], page["lost"], page["more"]) == (damaged, len(damaged), False)
 

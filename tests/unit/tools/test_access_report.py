@@ -11,6 +11,7 @@ from hsm_pool import seed
 from hsm_pool.common.audit.audit_record import AuditRecord
 from hsm_pool.partition.audit import files, query
 from hsm_pool.partition.audit.log import AuditLog
+from hsm_pool.partition.audit.reader import LogReader
 from hsm_pool.partition.audit.record import CheckedAccess, HttpFields, Operation, timestamp
 from hsm_pool.partition.core.access.roles import DataAction
 from hsm_pool.partition.core.access.vault_access import SECRETS_USER, VaultAction
@@ -181,7 +182,7 @@ class StoredLogs:
     """Serves three logs with one call each second, as a pool does."""
 
     def __init__(self, directory, seconds=3000):
-        self.directory, self.offsets, self.sizes, self.gaps = directory, {}, {}, []
+        self.directory, self.readers, self.sizes, self.gaps = directory, {}, {}, []
         for partition in range(3):
             calls = (call(partition=partition, time_ms=LATER_MS + 1000 * second) for second in range(seconds))
             self.append(partition, *(operation.record() for operation in calls))
@@ -196,13 +197,14 @@ class StoredLogs:
         path, size, request = self.directory / str(partition), self.sizes[partition], call.request
         if call.method == "GetCheckpoint":
             return audit_pb2.GetCheckpointResponse(size=size, first_index=query.first_index(path))
-        wanted, offsets = (
-            query.Filter(operation_name=request.operation_name),
-            self.offsets.setdefault(path, {}),
-        )
-        page = query.page(path, request.start_index, size, request.page_size, wanted, offsets)
+        wanted = query.Filter(request.from_time, request.until_time, request.operation_name)
+        reader = self.readers.setdefault(path, LogReader(path))
+        page = query.page(reader, request.start_index, size, request.page_size, wanted)
         records = [{"index": index, "json": record} for index, record in page.records]
-        return audit_pb2.QueryRecordsResponse(records=records, next_index=page.next_index)
+        token = str(page.next_index) if page.more else ""
+        return audit_pb2.QueryRecordsResponse(
+            records=records, next_page_token=token, next_index=page.next_index
+        )
 
     def read(self, first_second):
         logs = Logs(self, self.gaps.append)
@@ -219,6 +221,19 @@ def test_a_period_is_read_in_order_without_scanning_the_older_records(stored):
     examined, times = stored.read(1900)
     assert times == [timestamp(LATER_MS + 1000 * second) for second in range(1900, 2900) for _ in range(3)]
     assert (examined < 5000, stored.gaps) == (True, [])
+
+
+def test_a_period_is_complete_although_the_clock_stepped_back(stored):
+    stored.append(0, *(call(time_ms=LATER_MS - 10**9 + step).record() for step in range(4000)))
+    assert (len(stored.read(1900)[1]), stored.gaps) == (3000, [])
+
+
+def test_the_search_for_a_reset_parses_only_the_blocks_that_have_one(stored, monkeypatch):
+    parsed, parse = [], AuditRecord.parse_or_none
+    monkeypatch.setattr(AuditRecord, "parse_or_none", lambda line: parsed.append(line) or parse(line))
+    assert (Logs(stored, stored.gaps.append).after_last_reset(""), parsed) == ("", [])
+    stored.append(0, Operation("Reset", "", time_ms=LATER_MS).record(1, 1))
+    assert Logs(stored, stored.gaps.append).after_last_reset("") == timestamp(LATER_MS + 1)
 
 
 @pytest.mark.exhaustive

@@ -66,7 +66,6 @@ _SHOWN_NOTICES: Final = (
 )
 """Other notices concern Azure's future, so only ``mhsm compat report`` shows them."""
 _DENIALS_TIMEOUT_SECONDS: Final = 2.0
-_RECORDS_MAX: Final = 1_000
 """Maximum number of failed requests that are read from each partition's log."""
 _HINTS_MAX: Final = 3
 """Maximum number of vaults that are explained, and of denials for each Managed HSM."""
@@ -201,11 +200,18 @@ def explain_denials(
         suppress(MHSMError, NoClient, OSError),
         Pool(connection, "administrator", timeout_seconds=_DENIALS_TIMEOUT_SECONDS) as pool,
     ):
-        denials = list(_denials(pool, since_ms, run_id))
-        by_vault = {record.vault: record for record in denials if record.vault}
+        by_vault: dict[str, AuditRecord] = {}
+
+        def noting_vaults() -> Iterator[AuditRecord]:  # a run can have too many denials for a list
+            for record in _denials(pool, since_ms, run_id):
+                if record.vault:
+                    by_vault[record.vault] = record
+                yield record
+
+        of_hsm = list(_diagnose_hsm(noting_vaults()))
         for vault, record in list(by_vault.items())[:_HINTS_MAX]:
             explain(f"vault {vault}", *_diagnose(pool, vault, record.principal, record.address, network))
-        for cause, remedy in _diagnose_hsm(denials):
+        for cause, remedy in of_hsm:
             explain("the Managed HSM", cause, remedy)
     extensions = Path(connection.data_directory, region_files.DIRECTORY).glob("[!.]*/")
     for path in (*other_hsms(connection), *extensions):
@@ -219,16 +225,14 @@ def explain_denials(
 
 def _denials(pool: Pool, since_ms: int, run_id: str) -> Iterator[AuditRecord]:
     """Yield the records of the data plane requests with a bearer token that were denied."""
-    from hsm_pool.client import audit_calls
-    from hsm_pool.client.audit_records import parse_records
+    from hsm_pool.client.audit_records import read_entries
     from mhsm.audit.v1 import audit_pb2
 
     since = timestamps.from_unix(since_ms / 1000, "milliseconds")
-    request = audit_pb2.QueryRecordsRequest(from_time=since, result_type="Failed", page_size=_RECORDS_MAX)
     for partition in pool.connection.partitions:
+        request = audit_pb2.QueryRecordsRequest(from_time=since, result_type="Failed")
         with suppress(MHSMError):
-            page = pool.call(audit_calls.query_records(request), partition.index)
-            for _, record in parse_records(page.records, partition.index, warn):
+            for _, _, record in read_entries(pool, partition.index, request, warn):
                 is_own = record.has_token and record.may_belong_to(run_id)
                 if is_own and record.is_denial and record.traits.data_plane:
                     yield record

@@ -53,7 +53,6 @@ class AuditRecords:
     def __init__(self, partition: Partition) -> None:
         self._partition = partition
         self._trail = partition.audit
-        self._offsets: query.Offsets = {}
 
     def query(self, record_filter: Filter, start: int, size: int) -> Page:
         """Return a page of the records from index ``start``. A ``size`` of 0 selects the default.
@@ -63,8 +62,7 @@ class AuditRecords:
         """
         bounded = record_filter.validated()
         size = min(size, limits.AUDIT_PAGE_RECORDS_MAX)
-        log = self._trail.log
-        return query.page(log.directory, start, log.size, size or _PAGE_RECORDS, bounded, self._offsets)
+        return query.page(self._trail.reader, start, self._trail.log.size, size or _PAGE_RECORDS, bounded)
 
     def checkpoint(self) -> NewestCheckpoint:
         """Return the audit log's latest signed checkpoint, together with the log's status."""
@@ -92,7 +90,7 @@ class AuditRecords:
         log = self._trail.log
         try:
             proof = log.inclusion_proof(index, size)
-            record = next(query.records_from(log.directory, index), None)
+            record = next(self._trail.reader.records(index, log.size), None)
             if record is None or record[0] != index:
                 raise Forgotten
             return InclusionProof(leaf_hash(record[1]), size, log.root_of(size), proof)

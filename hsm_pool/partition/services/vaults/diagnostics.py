@@ -14,7 +14,7 @@ from hsm_pool.common.azure import cloud_identity, diagnostic_feed
 from hsm_pool.errors import InvalidField, PermissionDenied
 from hsm_pool.partition.audit import files, framing, query
 from hsm_pool.partition.audit.log import AuditLog
-from hsm_pool.partition.audit.record import timestamp
+from hsm_pool.partition.audit.reader import LogReader
 from hsm_pool.partition.core.access.resource_scopes import DEFAULT_GROUP
 from hsm_pool.partition.core.model import VaultRecord, vault_name
 from hsm_pool.partition.core.state import View
@@ -24,8 +24,6 @@ from hsm_pool.partition.services.pipeline.call import Call
 from hsm_pool.partition.services.vaults.vaults import checked_name
 
 _INDEX_DIGITS_MAX: Final = 19
-_FILE_TIME_SLACK_MS: Final = 2_000
-"""How much a file system may round a modification time down."""
 
 
 class DiagnosticFeed:
@@ -34,7 +32,6 @@ class DiagnosticFeed:
     def __init__(self, partition: Partition) -> None:
         self._partition = partition
         self._reader = cloud_identity.principal_id(partition.settings, diagnostic_feed.READER)
-        self._offsets: query.Offsets = {}
         self._reset = ("", "")
         """The id and time of the latest reset."""
 
@@ -53,23 +50,22 @@ class DiagnosticFeed:
         reset, reset_id = self._reset, faults.stored(state).reset_id
         if reset[0] != reset_id:
             reset = self._reset = reset_id, _latest_reset_time(log.directory)
-        page = read_page(log, vault, max(since, reset[1]), cursor, self._offsets)
+        page = read_page(log, vault, max(since, reset[1]), cursor, self._partition.audit.reader)
         return page | {"vault": _describe(state, vault)}
 
 
-def read_page(log: AuditLog, vault: str, since: str, cursor: str, offsets: query.Offsets) -> dict[str, Any]:
+def read_page(log: AuditLog, vault: str, since: str, cursor: str, reader: LogReader) -> dict[str, Any]:
     log_id, _, digits = cursor.partition("-")
     if cursor and not (digits.isdecimal() and len(digits) <= _INDEX_DIGITS_MAX):
         raise InvalidField("cursor must come from an earlier response", field="cursor")
-    position = int(digits) if log_id == log.log_id else _start_index(log.directory, since)
     # After a power failure, other records would reuse the indexes of those that were not synced.
     end, lost, records = log.synced_size, 0, []
+    position = int(digits) if log_id == log.log_id else _start_index(reader, since, end)
     damaged = []
     more = False
-    lines = query.records_from(log.directory, position, offsets) if position < end else ()
-    for examined, (index, line) in enumerate(lines):
-        if index >= end or examined == limits.DIAGNOSTIC_SCAN_RECORDS_MAX:
-            more = index < end
+    for examined, (index, line) in enumerate(reader.records(position, end)):
+        if examined == limits.DIAGNOSTIC_SCAN_RECORDS_MAX:
+            more = True
             break
         lost, position = lost + index - position, index + 1
         record = AuditRecord.parse_or_none(line)
@@ -87,14 +83,10 @@ def read_page(log: AuditLog, vault: str, since: str, cursor: str, offsets: query
     }
 
 
-def _start_index(directory: Path, since: str) -> int:
+def _start_index(reader: LogReader, since: str, end: int) -> int:
     """Return an index before which all records are older than ``since``. It may no longer be retained."""
-    paths = files.list_files(directory, files.RECORDS)
-    for path in paths:
-        if timestamp(path.stat().st_mtime_ns // 1_000_000 + _FILE_TIME_SLACK_MS) >= since:
-            break
-    oldest = next(_readable_records(paths[0]), None)
-    return files.first_in_name(path) if oldest and oldest.time < since else 0
+    start, _ = next(query.matching(reader, query.Filter(since), end=end), (end, b""))
+    return start if start > query.first_index(reader.directory) else 0
 
 
 def _latest_reset_time(directory: Path) -> str:

@@ -11,6 +11,7 @@ from hsm_pool.cloud.diagnostics import delivery
 from hsm_pool.cloud.messages import ApiError
 from hsm_pool.common import timestamps
 from hsm_pool.partition.audit.log import AuditLog
+from hsm_pool.partition.audit.reader import LogReader
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.core.objects.ids import ObjectId
 from hsm_pool.partition.services.vaults.diagnostics import read_page
@@ -56,7 +57,9 @@ class Site:
             raise ApiError(503, "ServiceUnavailable", "")
         log = self.logs[index]
         assert log.wait_synced(log.size, 30)
-        return read_page(log, *arguments, {}) | {"vault": {"group": self.group, "rbac": True}}
+        return read_page(log, *arguments, LogReader(log.directory)) | {
+            "vault": {"group": self.group, "rbac": True}
+        }
 
     def disconnect(self):
         pass

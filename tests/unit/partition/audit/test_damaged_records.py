@@ -12,6 +12,7 @@ from hsm_pool.console import permissions
 from hsm_pool.partition.audit import files, query, reopening
 from hsm_pool.partition.audit.history import CheckpointHistory
 from hsm_pool.partition.audit.log import AuditLog
+from hsm_pool.partition.audit.reader import LogReader
 from hsm_pool.partition.audit.record import CheckedAccess, Operation, own_record
 from hsm_pool.partition.core.objects.ids import ObjectId
 from hsm_pool.tools.access_report.usage import Usage
@@ -99,12 +100,12 @@ def test_a_damaged_header_hides_no_record(tmp_path):
 def test_paging_ends_and_drops_its_cached_positions_when_a_file_changes(tmp_path):
     records = [record() for _ in range(300)]
     path = write_log(tmp_path, *records)
-    offsets = {}
-    expected = query.page(tmp_path, 290, 301, 99, query.Filter(), offsets)
+    reader = LogReader(tmp_path)
+    expected = query.page(reader, 290, 301, 99, query.Filter())
     path.write_bytes(path.read_bytes().replace(b"KeyGet", b"KeyGet" * 9, 1))
-    assert query.page(tmp_path, 290, 301, 99, query.Filter(), offsets) == expected
+    assert query.page(reader, 290, 301, 99, query.Filter()) == expected
     path.write_bytes(path.read_bytes().replace(records[295] + b"\n", b""))
-    assert not query.page(tmp_path, 290, 301, 99, query.Filter(), offsets).more
+    assert not query.page(reader, 290, 301, 99, query.Filter()).more
 
 
 @pytest.mark.parametrize("is_denied", [False, True])

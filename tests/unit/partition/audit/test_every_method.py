@@ -21,8 +21,8 @@ from hsm_pool.errors import CommitUnknown, KeyNotFound
 from hsm_pool.partition.api.grpc.interceptor import PipelineInterceptor
 from hsm_pool.partition.api.grpc.requests import RequestReader
 from hsm_pool.partition.api.grpc.responses import UnreadResponses
-from hsm_pool.partition.audit import query
 from hsm_pool.partition.audit.log import AuditLog
+from hsm_pool.partition.audit.reader import LogReader
 from hsm_pool.partition.observability.calls import CallObserver
 from hsm_pool.partition.services.pipeline.authorization import Caller
 from hsm_pool.partition.services.pipeline.operations import Kind, audit_name
@@ -97,7 +97,7 @@ class Calls:
         self._channel = channel
         self._directory = directory
         self._seen = 0
-        self._offsets: query.Offsets = {}
+        self._reader = LogReader(self._directory)
 
     def call(self, method: str, kind: Kind, *requests: bytes) -> str:
         """Call a method and return the status code. A unary method gets only the first request."""
@@ -114,7 +114,7 @@ class Calls:
 
     def records(self) -> list[tuple[str, str, str]]:
         """Return the name, caller and status of each new record, excluding the log's own records."""
-        new = [json.loads(line) for _, line in query.records_from(self._directory, self._seen, self._offsets)]
+        new = [json.loads(line) for _, line in self._reader.records(self._seen)]
         self._seen += len(new)
         fields = ("operationName", "identity", "resultSignature")
         return [

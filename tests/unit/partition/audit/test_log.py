@@ -18,6 +18,7 @@ from hsm_pool.errors import AuditUnavailable, CommitUnknown
 from hsm_pool.partition.audit import files, query
 from hsm_pool.partition.audit.log import AuditLog
 from hsm_pool.partition.audit.query import Filter
+from hsm_pool.partition.audit.reader import LogReader
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.audit.tree import Tree, leaf_hash, verify_consistency, verify_inclusion
 from tests.support.core_commands import oid
@@ -180,6 +181,7 @@ _WRITER = """
 import sys
 from pathlib import Path
 from hsm_pool.partition.audit.log import AuditLog
+from hsm_pool.partition.audit.reader import LogReader
 from hsm_pool.partition.audit.record import Operation
 
 log = AuditLog(Path(sys.argv[1]), "spiffe://pool/partition/0", 0)
@@ -273,6 +275,7 @@ _LIMITED = """
 import resource, signal, sys
 from pathlib import Path
 from hsm_pool.partition.audit.log import AuditLog
+from hsm_pool.partition.audit.reader import LogReader
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool import limits
 from hsm_pool.errors import AuditUnavailable
@@ -337,7 +340,7 @@ def test_a_query_filters_and_pages(tmp_path: Path) -> None:
     wanted = Filter(operation_name="KeySign", identity="spiffe://pool/client/1", result_type="Success")
     found, start = [], 0
     while True:
-        page = query.page(tmp_path, start, log.size, 3, wanted)
+        page = query.page(LogReader(tmp_path), start, log.size, 3, wanted)
         found += page.records
         start = page.next_index
         if not page.more:
@@ -346,7 +349,12 @@ def test_a_query_filters_and_pages(tmp_path: Path) -> None:
     expected = [n for n in range(30) if n % 3 and n % 2 and n % 5]
     assert [index - 1 for index, _ in found] == expected
     assert all(json.loads(record)["resultType"] == "Success" for _, record in found)
-    assert query.page(tmp_path, 0, 31, 9, Filter(until_time=query.normalize_time("2020-01-01"))).records == []
+    assert (
+        query.page(
+            LogReader(tmp_path), 0, 31, 9, Filter(until_time=query.normalize_time("2020-01-01"))
+        ).records
+        == []
+    )
 
 
 def test_key_filter_matches_the_whole_name() -> None:
@@ -429,7 +437,7 @@ def test_query_advances_past_many_removed_records(tmp_path: Path, monkeypatch: p
     (tmp_path / files.records_name(8)).write_bytes(header + b"{}\n" * 5)
     found, start, more = [], 0, True
     while more:
-        page = query.page(tmp_path, start, 13, 9, Filter())
+        page = query.page(LogReader(tmp_path), start, 13, 9, Filter())
         assert page.next_index > start
         found += [index for index, _ in page.records]
         start, more = page.next_index, page.more

@@ -139,6 +139,14 @@ def test_the_requests_of_the_tools_and_the_pool_do_not_count(tmp_path):
     ]
 
 
+def test_a_request_before_a_clock_step_is_in_its_period(tmp_path):
+    pool = pool_with_log(tmp_path)
+    log = AuditLog(tmp_path / "audit", "spiffe://pool/partition/0", 0)
+    log.append(*(Operation("KeySign", "token/1", time_ms=time_ms).record() for time_ms in (900, *range(300))))
+    log.close()
+    assert client_requests.read(pool, timestamp(800))[-1].time == timestamp(900)
+
+
 def test_an_incomplete_period_is_not_judged(tmp_path, monkeypatch):
     monkeypatch.setattr(client_requests, "AUDIT_SCAN_RECORDS_MAX", 10)
     pool = pool_with_log(tmp_path, *[("KeySign", "client/application")] * 20)

@@ -9,6 +9,7 @@ import pytest
 
 from hsm_pool.errors import AuditRecordNotFound, InvalidField
 from hsm_pool.partition.audit import query
+from hsm_pool.partition.audit.reader import LogReader
 from hsm_pool.partition.services.admin.audit_log import AuditRecords
 from tests.unit.partition.audit.logs import ThreeLogs
 
@@ -44,7 +45,7 @@ def test_a_proof_must_be_within_the_tree(records):
 @pytest.mark.parametrize("first_retained", [1, SIZE + 100], ids=["oldest", "all"])
 def test_a_record_that_is_removed_during_its_proof_is_not_found(records, monkeypatch, first_retained):
     assert records.inclusion_proof(0, SIZE).proof
-    read = query.records_from
-    monkeypatch.setattr(query, "records_from", lambda directory, _: read(directory, first_retained))
+    read = LogReader.records
+    monkeypatch.setattr(LogReader, "records", lambda reader, _, end: read(reader, first_retained, end))
     with pytest.raises(AuditRecordNotFound):
         records.inclusion_proof(0, SIZE)
