@@ -370,6 +370,8 @@ def _verify(
     known_lost: tuple[str, ...],
     common: CommonOptions,
 ) -> Report:
+    from hsm_pool.cli.audit import sodium  # only this command loads the library
+
     pool_id, directories, pool_root, recorded, unread = _locate_logs(directory)
     checkpoints = [*anchors, *((text, "the pool's chain") for text in recorded)]
     root = load_root(owner_root or pool_root)
@@ -392,7 +394,8 @@ def _verify(
             if done // 1_000_000 != (done := done + size_bytes) // 1_000_000:
                 shown(done, total - done)
 
-        return Verifier(pool_id, root, progress).verify(directories, checkpoints, known_lost, unread)
+        verifier = Verifier(pool_id, root, progress, sodium.verify_ed25519)
+        return verifier.verify(directories, checkpoints, known_lost, unread)
 
 
 def _locate_logs(directory: Path) -> tuple[str, dict[int, Path], Path, list[str], list[int]]:

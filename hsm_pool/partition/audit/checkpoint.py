@@ -19,6 +19,7 @@ import re
 import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from functools import lru_cache
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
@@ -43,6 +44,14 @@ FIRST_PREVIOUS = bytes(HASH_BYTES)
 """The value of the ``previous`` field in a log's first checkpoint, which has no predecessor."""
 
 
+VerifyEd25519 = Callable[[bytes, bytes, bytes], None]
+"""Takes a public key, a signature and a message, and raises InvalidSignature or ValueError."""
+
+
+def verify_with_openssl(public_key: bytes, signature: bytes, message: bytes) -> None:
+    Ed25519PublicKey.from_public_bytes(public_key).verify(signature, message)
+
+
 class CheckpointInvalid(Exception):
     """A checkpoint is malformed or its signature is invalid."""
 
@@ -50,6 +59,12 @@ class CheckpointInvalid(Exception):
 def origin(pool_id: str, partition: int, log_id: str) -> str:
     """Return the name that identifies an audit log. It is the first line ("origin") of each checkpoint."""
     return f"mhsm/{pool_id}/partition/{partition}/{log_id}"
+
+
+@lru_cache(maxsize=4)  # a verification needs it for each signature, and for the next checkpoint
+def _text(name: str, size: int, root: bytes, number: int, previous: bytes) -> str:
+    encoded_root, encoded_previous = base64.b64encode(root).decode(), base64.b64encode(previous).decode()
+    return f"{name}\n{size}\n{encoded_root}\nnumber {number}\nprevious {encoded_previous}\n"
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,8 +81,7 @@ class Checkpoint:
     @property
     def text(self) -> str:
         """The text that is signed."""
-        root, previous = (base64.b64encode(value).decode() for value in (self.root, self.previous))
-        return f"{self.origin}\n{self.size}\n{root}\nnumber {self.number}\nprevious {previous}\n"
+        return _text(self.origin, self.size, self.root, self.number, self.previous)
 
     @property
     def digest(self) -> bytes:
@@ -162,6 +176,7 @@ def signer_of(line: str) -> str:
     return line.removeprefix(_PREFIX).partition(" ")[0]
 
 
+@lru_cache(maxsize=64)
 def _key_id(name: str, kind: bytes, public_key: bytes) -> bytes:
     return hashlib.sha256(name.encode() + b"\n" + kind + public_key).digest()[:4]
 
@@ -255,15 +270,17 @@ class SignerKey:
             _key_id(self.name, kind, self.public_key) for kind in kinds
         }
 
-    def verify(self, checkpoint: Checkpoint, line: str) -> None:
+    def verify(self, checkpoint: Checkpoint, line: str, ed25519: VerifyEd25519 = verify_with_openssl) -> None:
         """Verify the signature of the partition that owns the log, not a cosignature.
 
         Raises:
             CheckpointInvalid: The signature is invalid.
         """
-        self._verify(line, _SIGNATURE_TYPE, 64, lambda _: checkpoint.text.encode())
+        self._verify(line, _SIGNATURE_TYPE, 64, lambda _: checkpoint.text.encode(), ed25519)
 
-    def verify_cosignature(self, checkpoint: Checkpoint, line: str) -> int:
+    def verify_cosignature(
+        self, checkpoint: Checkpoint, line: str, ed25519: VerifyEd25519 = verify_with_openssl
+    ) -> int:
         """Verify a cosignature and return its timestamp in seconds since 1970.
 
         Raises:
@@ -274,10 +291,13 @@ class SignerKey:
             _COSIGNATURE_TYPE,
             72,
             lambda head: _cosignature_message(checkpoint.text, int.from_bytes(head, "big")),
+            ed25519,
         )
         return int.from_bytes(head, "big")
 
-    def _verify(self, line: str, kind: bytes, length: int, message: Callable[[bytes], bytes]) -> bytes:
+    def _verify(
+        self, line: str, kind: bytes, length: int, message: Callable[[bytes], bytes], ed25519: VerifyEd25519
+    ) -> bytes:
         name, _, encoded = line.removeprefix(_PREFIX).partition(" ")
         try:
             data = base64.b64decode(encoded, validate=True)
@@ -286,7 +306,7 @@ class SignerKey:
             if data[:4] != _key_id(self.name, kind, self.public_key):
                 raise ValueError
             head, signature = data[4:-64], data[-64:]
-            Ed25519PublicKey.from_public_bytes(self.public_key).verify(signature, message(head))
+            ed25519(self.public_key, signature, message(head))
         except (ValueError, InvalidSignature):
             raise CheckpointInvalid(f"the checkpoint signature of {self.name} is invalid") from None
         return head

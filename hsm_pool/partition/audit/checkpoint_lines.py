@@ -71,6 +71,6 @@ class CheckpointLines:
             key = self._signers.key_for_line(line)
             if key.partition == self._partition:
                 raise CheckpointInvalid("a partition has cosigned its own checkpoint")
-            key.verify_cosignature(checkpoint, line)
+            key.verify_cosignature(checkpoint, line, self._signers.ed25519)
             self._cosignatures.add_cosignature(checkpoint, key)
             self.cosigned.add(checkpoint.number)

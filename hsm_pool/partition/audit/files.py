@@ -21,6 +21,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
 
+import orjson
+
 from hsm_pool import limits
 from hsm_pool.partition.audit.summary import Summary
 from hsm_pool.partition.audit.tree import HASH_BYTES
@@ -189,7 +191,7 @@ def parse(record: bytes, where: str) -> dict[str, Any]:
         Unreadable: The record is not a JSON object.
     """
     try:
-        value = parse_json(record)
+        value = orjson.loads(record)
     except ValueError:
         value = None
     if not isinstance(value, dict):

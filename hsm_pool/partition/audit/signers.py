@@ -4,13 +4,23 @@ from __future__ import annotations
 
 from cryptography import x509
 
-from hsm_pool.partition.audit.checkpoint import CheckpointInvalid, Note, SignerKey, signer_of
+from hsm_pool.partition.audit.checkpoint import (
+    CheckpointInvalid,
+    Note,
+    SignerKey,
+    VerifyEd25519,
+    signer_of,
+    verify_with_openssl,
+)
 
 
 class Signers:
     """The trusted keys of a pool's checkpoints, certified by the owner's ``root``. Names may repeat."""
 
-    def __init__(self, pool_id: str, root: x509.Certificate) -> None:
+    def __init__(
+        self, pool_id: str, root: x509.Certificate, ed25519: VerifyEd25519 = verify_with_openssl
+    ) -> None:
+        self.ed25519 = ed25519
         self._pool_id, self._root = pool_id, root
         self._keys: dict[str, list[SignerKey]] = {}
 
@@ -39,6 +49,8 @@ class Signers:
         known = self._keys.get(signer_of(line))
         if not known:
             raise CheckpointInvalid(f"no valid certificate was found for the signer {signer_of(line)[:100]}")
+        if len(known) == 1:
+            return known[0]
         return next((key for key in known if key.is_named_by(line)), known[0])
 
     def repeated_names(self) -> dict[str, int]:
@@ -62,11 +74,11 @@ class Signers:
             raise CheckpointInvalid(
                 f"checkpoint {note.checkpoint.number} is not signed by its partition, which owns the log"
             )
-        self.key_for_line(note.signatures[0]).verify(note.checkpoint, note.signatures[0])
+        self.key_for_line(note.signatures[0]).verify(note.checkpoint, note.signatures[0], self.ed25519)
         cosigned = {}
         for line in note.signatures[1:]:
             if signer_of(line).startswith(own):
                 raise CheckpointInvalid("a partition has cosigned its own checkpoint")
             key = self.key_for_line(line)
-            cosigned[key.partition] = key.verify_cosignature(note.checkpoint, line)
+            cosigned[key.partition] = key.verify_cosignature(note.checkpoint, line, self.ed25519)
         return cosigned

@@ -150,12 +150,14 @@ class Tree:
         return size
 
     def _root(self, start: int, end: int) -> bytes:
-        count = end - start
-        if not count & (count - 1):
-            level = count.bit_length() - 1
-            return self._node(level, start >> level)
-        middle = start + _split(count)
-        return _inner(self._root(start, middle), self._root(middle, end))
+        """Combine the complete subtrees of a range, from the smallest, which is the rightmost."""
+        root = b""
+        while end > start:
+            level = ((end - start) & (start - end)).bit_length() - 1
+            end -= 1 << level
+            node = self._node(level, end >> level)
+            root = _inner(node, root) if root else node
+        return root
 
     def _node(self, level: int, number: int) -> bytes:
         position = number - self._firsts[level]

@@ -22,7 +22,15 @@ from cryptography import x509
 from hsm_pool.common.audit.audit_export import PEERS_AFTER
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.partition.audit import files, lost_logs
-from hsm_pool.partition.audit.checkpoint import Checkpoint, CheckpointInvalid, Note, SignerKey, origin
+from hsm_pool.partition.audit.checkpoint import (
+    Checkpoint,
+    CheckpointInvalid,
+    Note,
+    SignerKey,
+    VerifyEd25519,
+    origin,
+    verify_with_openssl,
+)
 from hsm_pool.partition.audit.checkpoint_lines import CheckpointLines
 from hsm_pool.partition.audit.comparison import Comparison
 from hsm_pool.partition.audit.cosignatures import Cosignatures
@@ -97,12 +105,21 @@ class Report:
 
 
 class Verifier:
-    """Verifies the logs of one pool. ``progress`` is called with the number of bytes hashed."""
+    """Verifies the logs of one pool.
 
-    def __init__(self, pool_id: str, root: x509.Certificate, progress: Progress = lambda _: None) -> None:
+    ``progress`` is called with the number of bytes hashed, and ``ed25519`` verifies each signature.
+    """
+
+    def __init__(
+        self,
+        pool_id: str,
+        root: x509.Certificate,
+        progress: Progress = lambda _: None,
+        ed25519: VerifyEd25519 = verify_with_openssl,
+    ) -> None:
         self._pool_id, self._progress = pool_id, progress
         self._report = Report()
-        self._signers = Signers(pool_id, root)
+        self._signers = Signers(pool_id, root, ed25519)
         self._refused: dict[tuple[int, str], None] = {}
         """The signer keys that failed verification, as (partition whose files list the key, reason)."""
         self._mutations = Mutations(self._add_finding)

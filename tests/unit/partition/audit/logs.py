@@ -8,6 +8,7 @@ from pathlib import Path
 
 from cryptography import x509
 
+from hsm_pool.cli.audit import sodium
 from hsm_pool.client.errors import PoolUnreachable
 from hsm_pool.common import settings as settings_module
 from hsm_pool.common.settings import PartitionSettings
@@ -153,4 +154,4 @@ def verify(
 ) -> Report:
     """Verify the logs below a pool's data directory."""
     directories = {index: pool / f"nodes/{index}/audit" for index in partitions}
-    return Verifier(pool_id, owner_root(pool)).verify(directories, kept)
+    return Verifier(pool_id, owner_root(pool), ed25519=sodium.verify_ed25519).verify(directories, kept)

@@ -8,6 +8,7 @@ from dataclasses import replace
 import pytest
 
 from hsm_pool import limits
+from hsm_pool.cli.audit import sodium
 from hsm_pool.errors import CheckpointRefused
 from hsm_pool.partition.audit import files
 from hsm_pool.partition.audit.checkpoint import (
@@ -18,6 +19,7 @@ from hsm_pool.partition.audit.checkpoint import (
     Signer,
     SignerKey,
     origin,
+    verify_with_openssl,
 )
 from hsm_pool.partition.audit.proof import Consistency, Inclusion, Proof
 from hsm_pool.partition.audit.signers import Signers
@@ -54,6 +56,22 @@ def checkpoint():
     tree = Tree(1, [LEAF])
     tree.append(LEAF)
     return Checkpoint(origin(POOL, 0, "log"), 2, tree.root(), 1, FIRST_PREVIOUS)
+
+
+@pytest.mark.parametrize("ed25519", [verify_with_openssl, sodium.verify_ed25519], ids=["openssl", "sodium"])
+def test_both_libraries_reject_every_altered_signature_and_key(signer, checkpoint, ed25519):
+    (line,) = signer.sign(checkpoint).signatures
+    signer.public.verify(checkpoint, line, ed25519)
+    head, _, encoded = line.rpartition(" ")
+    data = base64.b64decode(encoded)
+    for position in range(len(data)):
+        altered = data[:position] + bytes([data[position] ^ 0x80]) + data[position + 1 :]
+        with pytest.raises(CheckpointInvalid):
+            signer.public.verify(checkpoint, f"{head} {base64.b64encode(altered).decode()}", ed25519)
+    with pytest.raises(CheckpointInvalid):
+        signer.public.verify(replace(checkpoint, size=3), line, ed25519)
+    with pytest.raises(ValueError, match="32 bytes"):
+        ed25519(signer.public.public_key[:-1], data[4:], checkpoint.text.encode())
 
 
 INVALID_NOTES = {
