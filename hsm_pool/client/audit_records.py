@@ -61,14 +61,6 @@ def read_entries(
     return parse_entries(partition, _read_lines(pool, partition, request, end), report_damage)
 
 
-def read_records(
-    pool: Caller, partition: int, start_index: int, report_damage: ReportDamage
-) -> Iterator[AuditRecord]:
-    """Yield the records from ``start_index`` to the end of the log."""
-    request = audit_pb2.QueryRecordsRequest(start_index=start_index)
-    return (entry.record for entry in read_entries(pool, partition, request, report_damage))
-
-
 def _read_lines(
     pool: Caller, partition: int, request: audit_pb2.QueryRecordsRequest, end: int
 ) -> Iterator[tuple[int, str]]:

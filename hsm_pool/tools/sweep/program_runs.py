@@ -14,7 +14,7 @@ from typing import Final
 
 from hsm_pool import limits
 from hsm_pool.client import audit_calls, real_clock, region_pair
-from hsm_pool.client.audit_records import read_records
+from hsm_pool.client.audit_records import read_entries
 from hsm_pool.client.builders import testing_calls
 from hsm_pool.client.builders.testing_calls import FaultFields
 from hsm_pool.client.pool import Pool
@@ -29,6 +29,7 @@ from hsm_pool.tools.harness.program_runner import STDERR, STDOUT
 from hsm_pool.tools.sweep import requests
 from hsm_pool.tools.sweep.plan import FAULTS, LATE_RESPONSE, SweepPlan
 from hsm_pool.tools.sweep.requests import Delay, Request, Run
+from mhsm.audit.v1 import audit_pb2
 
 Injection = tuple[str, FaultFields]
 """The name of a fault, and the filters that select its request."""
@@ -55,7 +56,8 @@ def log_sizes(pool: Pool) -> list[int]:
 def records_since(pool: Pool, starts: list[int]) -> Iterator[AuditRecord]:
     """Yield the record of each request once, although a write is in every partition's log."""
     for index, start in enumerate(starts):
-        for record in read_records(pool, index, start, warnings.warn):
+        request = audit_pb2.QueryRecordsRequest(start_index=start)
+        for _, _, record in read_entries(pool, index, request, warnings.warn):
             if record.partition == index:
                 yield record
 
