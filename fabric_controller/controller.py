@@ -300,7 +300,7 @@ def run(
         starts_repair = verdict is not None and verdict.start is not None
         if work.goal is not None or starts_repair or new_failures(snapshot, work):
             try:
-                take_step(
+                has_stepped = take_step(
                     journal,
                     client,
                     snapshot,
@@ -309,6 +309,8 @@ def run(
                     auto_heal=starts_repair,
                     stall_clock=stall_clock,
                 )
+                if has_stepped:  # the planner spaces out the repetitions of a command
+                    continue
             except JournalLocked:  # an operator's command, possibly hung, has the lock: retry next round
                 logger.warning("the journal is held")
         has_news = auto_heal_state != reported  # the partitions learn the state from the next poll

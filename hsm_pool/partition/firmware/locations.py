@@ -36,6 +36,12 @@ def has_repository(settings: PartitionSettings) -> bool:
     return settings.firmware is not None or os.access(settings_of(settings).root_file, os.R_OK)
 
 
+def is_development(settings: PartitionSettings) -> bool:
+    """Return whether the partition uses the development repository, or would if the pool had one."""
+    development = development_settings(settings.admission_policy_file, settings.data_directory)
+    return settings_of(settings).repository == development.repository
+
+
 def settings_of(settings: PartitionSettings) -> FirmwareSettings:
     """Return the configured settings, or else those for the development repository."""
     return settings.firmware or development_settings(settings.admission_policy_file, settings.data_directory)

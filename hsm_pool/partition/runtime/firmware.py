@@ -43,7 +43,8 @@ if TYPE_CHECKING:
 _log = structlog.get_logger()
 SERVED_SECONDS = 10.0
 """How long a new image must serve before it is confirmed and is no longer rolled back automatically."""
-TESTING_SERVED_SECONDS = 2.0
+DEVELOPMENT_SERVED_SECONDS = 2.0
+"""The same in a testing pool, and for the images of a development repository."""
 _REFRESH_SECONDS = 1.0
 """The timeout for reloading the list of published images.
 
@@ -79,7 +80,8 @@ class PartitionFirmware:
         """
         self._index = settings.index
         self._settings = settings
-        self._served_seconds = TESTING_SERVED_SECONDS if settings.testing else SERVED_SECONDS
+        is_development = settings.testing or locations.is_development(settings)
+        self._served_seconds = DEVELOPMENT_SERVED_SECONDS if is_development else SERVED_SECONDS
         self.failure = Failure.UNSPECIFIED
         """Why the latest update was rejected or rolled back."""
         self._verdicts = Verdicts(Path(locations.settings_of(settings).directory))

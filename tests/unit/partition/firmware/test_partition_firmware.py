@@ -119,6 +119,19 @@ def test_image_is_confirmed_after_serving_for_a_while(
     assert of_partition.report(record) == ReportSecurityVersion(1, 2)
 
 
+def test_an_image_of_the_development_repository_is_confirmed_sooner(
+    settings, pool, slots, clock, monkeypatch
+):
+    runs(monkeypatch, 2, 2)
+    repository = str(Path(settings.admission_policy_file).with_name("firmware"))
+    development = replace(settings, firmware=replace(settings.firmware, repository=repository))
+    of_partition = PartitionFirmware(development, pool.anchors, clock)
+    of_partition.note_serving()
+    clock.now += 2
+    of_partition.note_serving()
+    assert slots.active().confirmed
+
+
 def test_image_is_not_confirmed_by_another_images_serving_time(
     settings: PartitionSettings, pool: TestPool, slots: Slots, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
