@@ -106,7 +106,7 @@ def test_a_start_waits_until_it_is_known_whether_the_pool_serves(
     monkeypatch.setattr(type(connection.partitions[0]), "is_here", True)
     for entry in connection.partitions:
         entry.process_ids["partition"] = 1
-    with closing(Readiness()) as readiness:
+    with closing(Readiness(0)) as readiness:
         progress = readiness.check(connection, first_only=False)
     assert (progress.states is not None, progress.serves) == (is_ready, serves)
 
@@ -118,7 +118,7 @@ def test_a_start_waits_until_the_rest_port_listens(api_pool, monkeypatch):
     monkeypatch.setattr(type(connection.partitions[0]), "is_here", True)
     for entry in connection.partitions:
         entry.process_ids["partition"] = 1
-    with socket.socket() as port, closing(Readiness()) as readiness:
+    with socket.socket() as port, closing(Readiness(0)) as readiness:
         port.bind(("127.0.0.1", 0))
         rest = RestConnection(f"https://127.0.0.1:{port.getsockname()[1]}", *[""] * 5)
         connection = replace(connection, rest=rest)

@@ -1,5 +1,6 @@
 """What mhsm up reports on one machine of three if it cannot reach its own partition or the others."""
 
+from contextlib import closing
 from dataclasses import replace
 
 import pytest
@@ -9,6 +10,7 @@ from hsm_pool.client.errors import PoolUnreachable
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.network.probes import ConnectionFault
 from hsm_pool.status import reachability
+from mhsm.enclave.v1.enclave_pb2 import PartitionState
 from mhsm.pool.v1.pool_pb2 import GetPartitionStatusResponse
 
 OFF = ConnectionFault.REFUSED
@@ -99,3 +101,21 @@ def test_a_waiting_member_is_reported_with_the_ports_that_it_needs(start, monkey
     started = start({}, state="SERVING", fresh=True)
     assert started.member_waits_for == ["127.0.0.2:1", "127.0.0.3:1"] * waits
     assert ["127.0.0.3:1 (the connection is refused)" in text for text in started.warnings] == [True] * waits
+
+
+@pytest.mark.parametrize(("seconds", "expected"), [(60, None), (0, ["SERVING", "STARTING", "SERVING"])])
+def test_a_partition_without_a_lease_is_awaited_and_never_called_serving(
+    servers, monkeypatch, seconds, expected
+):
+    servers.write_connection_file()
+    connection = pool_start.load_connection(servers.directory)
+    here = {"data_directory": "here", "process_ids": {"partition": 1}}
+    connection = replace(connection, partitions=[replace(each, **here) for each in connection.partitions])
+
+    def respond(_, index):
+        return GetPartitionStatusResponse(state="PARTITION_STATE_SERVING", fresh=index != 1)
+
+    monkeypatch.setattr(Pool, "partition_status", respond)
+    with closing(start_readiness.Readiness(seconds)) as readiness:
+        states = readiness.check(replace(connection, rest=None), first_only=False).states
+    assert states == (expected and [PartitionState.Value(f"PARTITION_STATE_{name}") for name in expected])

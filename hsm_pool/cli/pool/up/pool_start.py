@@ -166,8 +166,8 @@ class PoolStart:
         """Wait, with a timeout, until every partition on this machine has finished starting.
 
         A partition has finished starting when it is serving, awaiting activation, locked, drained or
-        quarantined. If any are serving, one of them must have a lease. The result is empty if the pool is a
-        region that was stopped on purpose.
+        quarantined. A partition counts as serving only if it has had a lease. The result is empty if the pool
+        is a region that was stopped on purpose.
 
         In a three-machine pool, a partition cannot finish starting until a second machine is running. If no
         other machine responds, the method returns without waiting and lists the other machines in
@@ -186,7 +186,7 @@ class PoolStart:
 
         began = time.monotonic()
         faultless_at = began
-        with closing(Readiness()) as readiness:
+        with closing(Readiness(loading_seconds=self._timeout_seconds / 3)) as readiness:
             while (elapsed := time.monotonic() - began) < self._timeout_seconds:
                 self._check_not_attached()
                 waits_for = "the processes are being started"

@@ -57,9 +57,15 @@ class Readiness:
 
     To keep polling cheap, it does not connect to a partition until that partition's port is open. It then
     reuses the connection until a request fails.
+
+    Once one partition has a lease, the others get ``loading_seconds`` to obtain theirs. After that, they are
+    reported as starting, because the pool serves without them.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, loading_seconds: float) -> None:
+        self._loading_seconds = loading_seconds
+        self._leased: set[int] = set()
+        """The partitions that were seen with a lease. A later lapse does not prolong the start."""
         self._clients: dict[int, Pool] = {}
         self._statuses: dict[int, pool_pb2.GetPartitionStatusResponse] = {}
         """The responses to the current check."""
@@ -78,7 +84,7 @@ class Readiness:
 
         The partition ``skipped`` is not awaited, and is reported as starting.
         """
-        states: list[PartitionState.ValueType] = []
+        states: dict[int, PartitionState.ValueType] = {}
         self._statuses.clear()
         self._faults.clear()
         for entry in filter(lambda entry: entry.is_here, connection.partitions):
@@ -93,23 +99,43 @@ class Readiness:
                 if state and (waiting := self._await_machines(connection, state)):
                     return waiting
                 return Progress(None, f"partition {entry.index}: {what}", fault=self._faults.get(entry.index))
-            states.append(state)
+            states[entry.index] = state
             if first_only:
-                return Progress(states)
+                return Progress([state])
         locked = enclave_pb2.PARTITION_STATE_LOCKED
         without_keys = {None, locked, enclave_pb2.PARTITION_STATE_QUARANTINED}
-        if locked in states and {*states, *self._states_elsewhere(connection)} - without_keys:
+        if (
+            locked in states.values()
+            and {*states.values(), *self._states_elsewhere(connection)} - without_keys
+        ):
             # One partition may unseal or heal a moment later than the first: then it is not locked.
             index = next(index for index, status in self._statuses.items() if status.state == locked)
             return Progress(None, f"partition {index} is getting the pool's keys from its peers")
-        serves = any(status.fresh for status in self._statuses.values())
-        if not serves and any(map(_expects_lease, self._statuses.values())):
+        return self._await_leases(connection, states, skipped)
+
+    def _await_leases(
+        self, connection: Connection, states: dict[int, PartitionState.ValueType], skipped: int | None
+    ) -> Progress:
+        leased = {index for index, status in self._statuses.items() if status.fresh}
+        self._leased |= leased
+        if not leased and any(map(_expects_lease, self._statuses.values())):
             return Progress(None, "no partition has a lease yet")
-        if serves and self._awaits_rest_port(connection):
+        for index in sorted(states.keys() - self._leased):
+            status = self._statuses[index]
+            if _expects_lease(status):
+                if not status.isolated and self._serving_seconds() < self._loading_seconds:
+                    return Progress(None, f"partition {index}: it has no lease yet")
+                states[index] = enclave_pb2.PARTITION_STATE_STARTING
+        if leased and self._awaits_rest_port(connection):
             return Progress(None, "the REST port does not accept connections yet")
         if skipped is not None:
-            states.insert(skipped, enclave_pb2.PARTITION_STATE_STARTING)
-        return Progress(states, serves=serves)
+            states[skipped] = enclave_pb2.PARTITION_STATE_STARTING
+        return Progress([states[index] for index in sorted(states)], serves=bool(leased))
+
+    def _serving_seconds(self) -> float:
+        if self._serves_since is None:
+            self._serves_since = time.monotonic()
+        return time.monotonic() - self._serves_since
 
     def is_ready(self, connection: Connection, index: int) -> bool:
         return self._state(connection, index)[0] in _READY
@@ -118,9 +144,7 @@ class Readiness:
         """A partition listens on the shared port only once it has noticed that it serves."""
         if connection.rest is None or connection.is_machine_directory:
             return False
-        if self._serves_since is None:
-            self._serves_since = time.monotonic()
-        is_early = time.monotonic() - self._serves_since < _REST_PORT_SECONDS
+        is_early = self._serving_seconds() < _REST_PORT_SECONDS
         return is_early and not _listens(connection.rest.url.removeprefix("https://"))
 
     def _states_elsewhere(self, connection: Connection) -> list[PartitionState.ValueType | None]:
