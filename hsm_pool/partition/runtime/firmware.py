@@ -43,8 +43,7 @@ if TYPE_CHECKING:
 _log = structlog.get_logger()
 SERVED_SECONDS = 10.0
 """How long a new image must serve before it is confirmed and is no longer rolled back automatically."""
-DEVELOPMENT_SERVED_SECONDS = 2.0
-"""The same in a testing pool, and for the images of a development repository."""
+TESTING_SERVED_SECONDS = 2.0
 _REFRESH_SECONDS = 1.0
 """The timeout for reloading the list of published images.
 
@@ -80,8 +79,7 @@ class PartitionFirmware:
         """
         self._index = settings.index
         self._settings = settings
-        is_development = settings.testing or locations.is_development(settings)
-        self._served_seconds = DEVELOPMENT_SERVED_SECONDS if is_development else SERVED_SECONDS
+        self._served_seconds = TESTING_SERVED_SECONDS if settings.testing else SERVED_SECONDS
         self.failure = Failure.UNSPECIFIED
         """Why the latest update was rejected or rolled back."""
         self._verdicts = Verdicts(Path(locations.settings_of(settings).directory))
@@ -317,11 +315,20 @@ class PartitionFirmware:
         now = self._clock()
         if self._served_since is None:
             self._served_since = now
-        if now - self._served_since >= self._served_seconds:
+        if now - self._served_since >= self._served_seconds or self._follows_development_canary():
             with self._retried_later("confirmation"):
                 self._slots.confirm(running().version)
                 self._confirmed = True
                 _log.info("firmware confirmed", version=running().version)
+
+    def _follows_development_canary(self) -> bool:
+        """Return whether this image is from a development repository, and already serves on a peer.
+
+        The first partition always waits in full, so a faulty image stops there.
+        """
+        if not locations.is_development(self._settings):
+            return False
+        return running().version in peer_client.serving_versions(self._settings)
 
     @contextmanager
     def _retried_later(self, what: str) -> Iterator[None]:

@@ -29,7 +29,7 @@ from hsm_pool.partition.firmware.measurement import PACKAGES, measure
 from hsm_pool.partition.firmware.running import Running, running
 from hsm_pool.partition.firmware.slots import STARTS_MAX, Slots
 from hsm_pool.partition.firmware.update import FirmwareSource
-from hsm_pool.partition.runtime import firmware
+from hsm_pool.partition.runtime import firmware, peer_client
 from hsm_pool.partition.runtime.firmware import SERVED_SECONDS, PartitionFirmware
 from hsm_pool.tools import firmware_repository
 from tests.support.attested import Node, TestPool
@@ -119,17 +119,18 @@ def test_image_is_confirmed_after_serving_for_a_while(
     assert of_partition.report(record) == ReportSecurityVersion(1, 2)
 
 
-def test_an_image_of_the_development_repository_is_confirmed_sooner(
-    settings, pool, slots, clock, monkeypatch
+@pytest.mark.parametrize("is_development", [False, True])
+@pytest.mark.parametrize("peers", [[], [0, 0], [2, 0]])
+def test_only_a_development_image_that_serves_on_a_peer_is_confirmed_at_once(
+    settings, pool, slots, clock, monkeypatch, is_development, peers
 ):
     runs(monkeypatch, 2, 2)
-    repository = str(Path(settings.admission_policy_file).with_name("firmware"))
-    development = replace(settings, firmware=replace(settings.firmware, repository=repository))
-    of_partition = PartitionFirmware(development, pool.anchors, clock)
-    of_partition.note_serving()
-    clock.now += 2
-    of_partition.note_serving()
-    assert slots.active().confirmed
+    monkeypatch.setattr(peer_client, "serving_versions", lambda _: peers)
+    if is_development:
+        repository = str(Path(settings.admission_policy_file).with_name("firmware"))
+        settings = replace(settings, firmware=replace(settings.firmware, repository=repository))
+    PartitionFirmware(settings, pool.anchors, clock).note_serving()
+    assert slots.active().confirmed == (is_development and 2 in peers)
 
 
 def test_image_is_not_confirmed_by_another_images_serving_time(
