@@ -66,7 +66,10 @@ def test_a_failure_is_reported_and_the_restarted_service_passes_the_next_event(m
     assert failure["probes"] > 3
     assert "InvalidSignature" in failure["output"]
     assert failure["replay"].endswith("--timeout 3 --faults disable-old-versions")
-    assert "InvalidSignature" in (tmp_path / "chaos-service/report.html").read_text()
+    page = (tmp_path / "chaos-service/report.html").read_text()
+    assert "InvalidSignature" in page
+    assert page.count('<rect class="band"') == 3
+    assert '<rect class="outage"' in page
     assert list(machine.temporary.glob("mhsm-sweep-*")) == []
 
 

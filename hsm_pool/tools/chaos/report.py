@@ -7,27 +7,15 @@ from html import escape
 from pathlib import Path
 from typing import Any, Final
 
-from hsm_pool.tools.chaos import junit, report_page
+from hsm_pool.tools.chaos import junit, report_page, timeline
 from hsm_pool.tools.chaos.checkers.linearizability import Verdict
 from hsm_pool.tools.chaos.observations import GAP_KINDS
 from hsm_pool.tools.chaos.report_page import TONES, card
 from hsm_pool.tools.chaos.result import FaultRecord, IdleRecord, Result, count_text, others_not_checked
-from hsm_pool.tools.chaos.timeline import timeline
 
 _FIGURES: Final = ("acknowledged_writes_lost", "stale_operations", "wrong_answers")
 _STYLE: Final = """
 pre.reason { color: var(--tone) }
-svg { display: block; width: 100%; min-width: 46rem }
-svg text { fill: var(--muted); font-size: 11px }
-svg .label { fill: var(--text); font-weight: 600 }
-svg .band { fill: var(--warn); opacity: 0.16 }
-svg .idle { fill: var(--muted); opacity: 0.16 }
-svg .outage { fill: var(--bad) }
-svg .grid { stroke: var(--line) }
-svg polyline { fill: none; stroke: var(--tone, var(--text)); stroke-width: 1.5; stroke-linejoin: round }
-svg .legend { fill: var(--tone); font-weight: 600 }
-.cryptography { --tone: var(--accent) } .write { --tone: var(--warn) } .read { --tone: var(--teal) }
-.rest { --tone: var(--violet) } .program { --tone: var(--muted) }
 """
 
 
@@ -99,17 +87,24 @@ def page(result: Result) -> str:
         _figures(document),
         card("Findings", f'<div class="body">{reasons}</div>') if reasons else "",
         card("Not checked", f'<div class="body">{not_checked}</div>') if not_checked else "",
-        card(
-            "Timeline",
-            f'<div class="body scroll" tabindex="0">{timeline(result)}</div>',
-            "Times are seconds since the command started, as in the terminal. A band lasts from a fault "
-            "until the pool has recovered.",
-        ),
+        timeline.section(_timeline(result)),
         _fault_table(result),
         _idle_table(result),
         _latency_table(document),
     ]
-    return report_page.render(title, verdict, parts, document["replay"], _STYLE)
+    return report_page.render(title, verdict, parts, document["replay"], _STYLE + timeline.STYLE)
+
+
+def _timeline(result: Result) -> timeline.Timeline:
+    return timeline.Timeline(
+        result.observations,
+        result.faults,
+        result.samples,
+        result.start_seconds,
+        result.idle_periods,
+        result.failed_run,
+        result.failed_run_summary,
+    )
 
 
 def _figures(document: dict[str, Any]) -> str:

@@ -7,7 +7,7 @@ from html import escape
 from pathlib import Path
 from typing import Any, Final
 
-from hsm_pool.tools.chaos import junit, report_page
+from hsm_pool.tools.chaos import junit, report_page, timeline
 from hsm_pool.tools.chaos.report_page import card
 from hsm_pool.tools.sweep.outcomes import Outcome
 from hsm_pool.tools.sweep.table import FAILURES, JudgedCase, Table
@@ -45,6 +45,7 @@ def page(result: Table[Any]) -> str:
     parts = [
         _list("Not proved", result.gaps()),
         _cases(result),
+        timeline.section(result.timeline) if result.timeline else "",
         *(_failure(result, case) for case in result.with_outcome(*FAILURES, Outcome.NOT_REACHED)),
         _card("Warnings", remarks),
         _list("Skipped", result.skip_reasons()),
@@ -52,7 +53,7 @@ def page(result: Table[Any]) -> str:
     ]
     title = "Service" if result.plan.service else "Sweep"
     return report_page.render(
-        f"{title}: {result.counted}", result.verdict.value, parts, result.plan.command()
+        f"{title}: {result.counted}", result.verdict.value, parts, result.plan.command(), timeline.STYLE
     )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 import time
 from collections.abc import Callable
 from contextlib import closing
@@ -17,8 +18,13 @@ from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError
 from hsm_pool.partition.services.testing import fault_targets
 from hsm_pool.tools.chaos.faults.fault import ActiveFault
+from hsm_pool.tools.chaos.gate import Gate
+from hsm_pool.tools.chaos.observations import Findings, Observations
 from hsm_pool.tools.chaos.program_process import ProgramProcess
+from hsm_pool.tools.chaos.result import FaultRecord
+from hsm_pool.tools.chaos.timeline import Timeline
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
+from hsm_pool.tools.chaos.watch import Watch
 from hsm_pool.tools.harness.local_pool import RecoveryTimeout
 from hsm_pool.tools.sweep.events import (
     EVENTS,
@@ -80,6 +86,8 @@ class _ServiceTest:
         self._subject = Subject(pool, self._timeout_seconds)
         self._result = ServiceResult(plan)
         self._last_probe = Run(())
+        self._observations = Observations()
+        self._faults: list[FaultRecord] = []
         self._read_until: list[int] = []
         """The position in each partition's audit log up to which the requests have been counted."""
 
@@ -95,8 +103,13 @@ class _ServiceTest:
         if EXPIRE_TOKENS in self._plan.faults:
             tokens.set_token_lifetime(self._pool.connection, SHORT_TOKEN_SECONDS)
         self._start_service()
+        self._observations = Observations()  # the probes that awaited the start have not failed
+        findings = Findings(threading.Event())
+        watch = Watch(self._pool, self._observations, findings, Gate())
+        result.timeline = Timeline(self._observations, self._faults, watch.samples)
         try:
-            self._run_events()
+            with watch:
+                self._run_events()
         except KeyboardInterrupt:
             result.was_interrupted = True
             result.doubts.append("the test was interrupted")
@@ -104,6 +117,7 @@ class _ServiceTest:
             result.doubts.append(f"after the last failure, {error}")
         except (RecoveryTimeout, RuntimeError, MHSMError, tokens.NoIssuer) as error:
             result.doubts.append(f"an event failed or could not be reverted: {error}")
+        result.doubts += findings.texts + watch.errors
         for name in self._plan.faults[len(result.cases) :]:
             result.cases.append(EventCase(name, Judgment(Outcome.SKIPPED, "the test ended early")))
         return result
@@ -134,9 +148,12 @@ class _ServiceTest:
 
     def _run_event(self, event: Event) -> EventCase:
         self._process.mark_event_start()
+        injected_at = self._observations.now()
         active = event.inject(self._subject)
         if not active.was_injected:
             return EventCase(event.name, Judgment(Outcome.SKIPPED, active.victims))
+        record = FaultRecord(event.name, active.victims, injected_at)
+        self._faults.append(record)
         during = Phase(time.monotonic())
         began = time.time()
         failure = None
@@ -150,6 +167,7 @@ class _ServiceTest:
         if active.revert:
             active.revert()
         self._pool.wait_until_healthy()
+        record.recovered = self._observations.now()
         after = Phase(time.monotonic())
         if not failure:
             try:
@@ -218,6 +236,10 @@ class _ServiceTest:
         passed = self._probe().exit_code == 0
         ended = time.monotonic()
         phase.record(began, ended, passed=passed)
+        if passed:
+            self._observations.record_success("program", began)
+        else:
+            self._observations.record_failure("program", "probe")
         exit_code, _ = self._process.service_state()
         if exit_code is not None:
             advice = "; it must stay in the foreground" if exit_code == 0 else ""

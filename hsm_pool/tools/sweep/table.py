@@ -9,6 +9,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final, Generic, Protocol, TypeVar
 
 from hsm_pool.tools.chaos.checkers.linearizability import Verdict
+from hsm_pool.tools.chaos.timeline import Timeline
 from hsm_pool.tools.sweep.outcomes import Judgment, Outcome
 from hsm_pool.tools.sweep.plan import SweepPlan
 
@@ -45,6 +46,8 @@ class Table(ABC, Generic[C]):
     doubts: list[str] = field(default_factory=list)
     """Reasons to distrust the test, other than its cases' outcomes."""
     was_interrupted: bool = False
+    timeline: Timeline | None = None
+    """The cases of a sweep have no common timeline."""
 
     @abstractmethod
     def tables(self) -> Iterator[list[list[str]]]:
