@@ -27,6 +27,7 @@ NOT_LASTING = {
         "seed/template_schema.py",
         "testing/plugin/image.py",
         "testing/server.py",
+        "testing/session.py",
         "tools/chaos/faults/",
         "tools/chaos/machine_set.py",
         "tools/chaos/moved_clock.py",

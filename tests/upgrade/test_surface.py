@@ -39,8 +39,32 @@ REMOVED = {
     "mhsm.ceremony.v1.OpenCommand 4 is gone",
     "mhsm.ceremony.v1.OpenCommand 13 is gone",
     "strict of hsm_pool.testing.managed_hsm.ManagedHSM is None if it is not given, and was False",
+    (
+        "--all-new-officers of mhsm security-domain rotate-shares is True "
+        "if it is not given, and was Sentinel.UNSET"
+    ),
+    "--auto-heal of mhsm chaos is True if it is not given, and was Sentinel.UNSET",
+    "--auto-heal of mhsm machines create is True if it is not given, and was Sentinel.UNSET",
+    "--auto-heal of mhsm up is True if it is not given, and was Sentinel.UNSET",
+    "--fail-on-miss of mhsm fault release is None if it is not given, and was Sentinel.UNSET",
+    "--max-cases of mhsm chaos is 400 if it is not given, and was 200",
+    "--no-auto-heal of mhsm machines create is True if it is not given, and was Sentinel.UNSET",
+    "--no-auto-heal of mhsm up is True if it is not given, and was Sentinel.UNSET",
+    (
+        "all_new_officers of hsm_pool.client.aio.AsyncPool.rotate_shares is True "
+        "if it is not given, and was False"
+    ),
+    "all_new_officers of hsm_pool.client.pool.Pool.rotate_shares is True if it is not given, and was False",
+    "auto_heal of hsm_pool.tools.chaos.Plan is True if it is not given, and was False",
+    "fail_on_miss of hsm_pool.testing.managed_hsm.Chaos is None if it is not given, and was False",
+    (
+        "fail_on_miss of hsm_pool.testing.managed_hsm.ManagedHSM.chaos is None "
+        "if it is not given, and was False"
+    ),
+    "hsm_pool.tools.chaos.Plan.program_options is gone",
+    "mhsm.security_domain.v1.RotateSharesRequest 4 is ['all_new_officers', 8, '', 1, '_all_new_officers']",
 }
-"""What was removed on purpose since the last release. The changelog gives each public replacement."""
+"""What was removed or changed on purpose since the last release. The changelog gives each public replacement."""
 Surfaces = tuple[dict[str, Any], dict[str, Any]]
 
 
