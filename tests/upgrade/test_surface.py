@@ -64,7 +64,7 @@ REMOVED = {
     "hsm_pool.tools.chaos.Plan.program_options is gone",
     "mhsm.security_domain.v1.RotateSharesRequest 4 is ['all_new_officers', 8, '', 1, '_all_new_officers']",
 }
-"""What was removed or changed on purpose since the last release. The changelog gives each public replacement."""
+"""What was removed or changed on purpose since the last release. The changelog has the public ones."""
 Surfaces = tuple[dict[str, Any], dict[str, Any]]
 
 
