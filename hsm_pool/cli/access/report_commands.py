@@ -16,6 +16,7 @@ from hsm_pool.cli.common.options import EXISTING_FILE, CommonOptions, as_adminis
 from hsm_pool.cli.common.progress import progress_bars
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.client.connection import Connection
+from hsm_pool.common import effects
 from hsm_pool.partition.audit.query import normalize_time
 from hsm_pool.tools.access_report import formats, sources
 from hsm_pool.tools.access_report.report import (
@@ -150,9 +151,9 @@ def report_command(
     delivery.write(report, form, exact=exact)
     delivery.enforce(report)
     if report["incomplete"]:
+        effects.reset(has_changed=output is not None)  # Graph is read with POST, which counts as a change
         raise Failure(
             "the report is incomplete, so its roles may lack actions that a program needs",
             "mhsm status\nif the missing records are old, pass a later --from",
             UNREACHABLE,
-            definite=output is None,
         )
