@@ -10,7 +10,8 @@ from typing import Final
 
 from hsm_pool.tools.chaos.observations import Observations, percentile
 from hsm_pool.tools.chaos.report_page import card
-from hsm_pool.tools.chaos.result import FailedRun, FaultRecord, IdleRecord, Sample
+from hsm_pool.tools.chaos.result import FaultRecord, IdleRecord, Sample
+from hsm_pool.tools.chaos.workloads.program import FailedRun
 
 STYLE: Final = """
 svg { display: block; width: 100%; min-width: 46rem }

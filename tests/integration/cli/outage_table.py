@@ -82,7 +82,7 @@ _OTHER_CEREMONIES = [
     Step(f"mhsm security-domain rotate-shares {_OFFICERS} --output rotation"),
     *_shares("rotation", "domain"),
     Step("mhsm security-domain fetch-file --output rotated", 0, r"\(new\)"),
-    *_shares("rotation", "rotated"),
+    *_shares("rotation", "rotated", 3),
     Step(f"mhsm security-domain new-generation {_OFFICERS} --output generation"),
     Step("mhsm security-domain fetch-file --output generated"),
     *_shares("generation", "generated", 3),
