@@ -730,7 +730,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "an image is confirmed as soon as its partition holds a lease",
         "G5",
         "hsm_pool/partition/runtime/firmware.py",
-        "        if now - self._served_since >= self._served_seconds:\n",
+        "        if now - self._served_since >= self._served_seconds or self._follows_development_canary():\n",
         "        if True:\n",
         (f"{_PARTITION_FIRMWARE}::test_image_is_confirmed_after_serving_for_a_while",),
     ),

@@ -24,6 +24,8 @@ def record(pool: PoolUnderTest, node: int, parts: Collection[str], number: signa
         for part, fault in _FAULTS.items()
         if part in parts
     ]
+    if not (own if number is signal.SIGSTOP else held_faults.read(pool.directory)):
+        return
     with holds.locked(pool):
         others = [each for each in held_faults.read(pool.directory) if each not in own]
         new = [each for each in own if not any(holds.conflict(each, other) for other in others)]

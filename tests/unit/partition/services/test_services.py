@@ -49,7 +49,7 @@ from hsm_pool.partition.services.pipeline.role_check import RoleCheck
 from hsm_pool.partition.store.chain import Head
 from hsm_pool.partition.store.committer import Mutation
 from mhsm.crypto.v1 import crypto_pb2
-from mhsm.record.v1.record_pb2 import BackupOrigin, PoolHeader
+from mhsm.record.v1.record_pb2 import PoolHeader
 from tests.support.core_commands import oid, payload_for
 from tests.support.served import Served, call_of
 from tests.support.states import ReplicaState, publish
@@ -155,7 +155,8 @@ def test_backup_reports_the_sequence_of_its_snapshot(monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(replica.peers, "wait_stable", others_write)
     monkeypatch.setattr(Backups, "_domain_and_key", lambda *_: (Domain("0" * 32, 1), SecretBytes(bytes(32))))
     monkeypatch.setattr(Backups, "_header", lambda _: PoolHeader())
-    monkeypatch.setattr(protections, "origin", lambda *_: BackupOrigin())
+    monkeypatch.setattr(protections, "identity_of", lambda _: None)
+    monkeypatch.setattr(protections, "of_pool", lambda *_: None)
     partition = SimpleNamespace(
         serving=lambda: served.serving,
         settings=SimpleNamespace(pool_id="0" * 32),
