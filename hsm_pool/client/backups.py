@@ -11,7 +11,6 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TypeVar
 
-from hsm_pool.client import restore_advice
 from hsm_pool.client.builders import backup_calls
 from hsm_pool.client.calls import Call
 from hsm_pool.client.locations import Location, local_path, open_location
@@ -266,6 +265,9 @@ def check(pool: Pool, location: Location, manifest: bytes) -> backup_pb2.CheckRe
         cause = "the partition's firmware is too old" if first_part else f"{_part(0)} is missing or modified"
         review.exceptions.append(f"the backup's settings and officers were not compared: {cause}")
     elif review.HasField("pool"):
+        # A running cloud process of 1.9 imports this module late, and cannot load the advice.
+        from hsm_pool.client import restore_advice
+
         review.exceptions[:] = restore_advice.describe(review, pool.connection)
     elif review.exceptions:  # firmware of release 1.9 sends only text, so every exception counts
         review.blocking.append("unknown")

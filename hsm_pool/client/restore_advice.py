@@ -14,6 +14,7 @@ from typing import Final
 from hsm_pool import limits
 from hsm_pool.client.connection import Connection, default_data_directory
 from hsm_pool.common import durations
+from hsm_pool.common.azure.strictness import Strictness
 from hsm_pool.data_directory.cloud_settings import DEFAULT_NAME
 from mhsm.backup.v1.backup_pb2 import RestoreReview
 from mhsm.backup.v1.protections_pb2 import Protections
@@ -229,9 +230,6 @@ class _Remedies:
             case "purge_protection":
                 return self._on_machines(f"mhsm up --purge-protection{self._machine_directory}")
             case "strict_mode":
-                # A running cloud process of 1.9 imports this module late, and has that release's rules.
-                from hsm_pool.common.azure.strictness import Strictness
-
                 return self._restart(
                     *Strictness(exceptions=tuple(backup.strict_mode.relaxed_rules)).arguments()
                 )

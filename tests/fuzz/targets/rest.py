@@ -57,7 +57,7 @@ def _api() -> tuple[Any, str]:
 def _send(request: Request, body: bytes) -> None:
     dispatcher, authorization = _api()
     path = request.path.replace(UNIQUE, f"name-{next(_numbers) // _REQUESTS_PER_NAME}")
-    headers = {"host": request.host, "authorization": authorization}
+    headers = {"host": request.host, "authorization": authorization, "content-type": "application/json"}
     message = HttpRequest(request.method, f"{path}?api-version=7.5", headers, body, "127.0.0.1")
 
     def response(message: HttpRequest) -> Any:

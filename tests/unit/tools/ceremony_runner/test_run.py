@@ -111,7 +111,8 @@ def test_a_completed_ceremony(officers_workspace: Workspace) -> None:
     assert [item["evidence"] for item in json.loads(verified.stdout)["files"]] == ["step 2, output", "plan"]
     assert workspace.verify("--file", str(key)).returncode == 6
     text = ceremony("verify", str(workspace.transcript))
-    assert "only proves integrity under the embedded certificate" in text.stdout
+    assert text.returncode == 5
+    assert "not verified" in text.stdout
     assert "nobody confirmed" in text.stdout
     again = workspace.run(confirm=["continue"] * 3, directory=str(output_directory))
     assert again.returncode == 1
