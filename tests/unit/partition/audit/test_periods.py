@@ -170,3 +170,15 @@ def test_a_malformed_summary_is_rejected_and_hides_no_record(tmp_path, field):
     with pytest.raises(files.Unreadable):
         files.read_header(path)
     assert len(all_pages(LogReader(tmp_path), Filter(timestamp(START_MS)), 0, size)) == 50
+
+
+def test_an_unreadable_file_is_an_error_unless_the_caller_takes_a_report(tmp_path):
+    append(tmp_path, [record(START_MS + step) for step in range(100)])
+    first = files.list_files(tmp_path, files.RECORDS)[0]
+    first.unlink()
+    first.mkdir()
+    with pytest.raises(OSError, match=first.name):
+        list(LogReader(tmp_path).records())
+    errors = []
+    assert list(LogReader(tmp_path, errors.append).records())
+    assert len(errors) == 1
