@@ -30,9 +30,9 @@ _TYPED_BYTES_MAX = 4095
 _VARYING = re.compile(
     r"\b[0-9a-f]{32}\b|\b[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}\b|\(\d+\)"
     r"|\d+\.\d+s( \(\d+:\d\d:\d\d\))?|\b[1-9]\d* (?=runs|faults)"
-    r"|(?<=taken at )\S+Z"
+    r"|(?<=taken at )\S+Z|(?<=logs are in )\S+"
 )
-"""Versions, GUIDs, process ids, durations, dates, and a chaos test's counts unless they are zero."""
+"""Versions, GUIDs, process ids, durations, dates, log paths, and a chaos test's counts unless they are zero."""
 _ANY_OUTPUT = "...\n"
 
 
