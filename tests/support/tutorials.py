@@ -32,7 +32,7 @@ _VARYING = re.compile(
     r"|\d+\.\d+s( \(\d+:\d\d:\d\d\))?|\b[1-9]\d* (?=runs|faults)"
     r"|(?<=taken at )\S+Z|(?<=logs are in )\S+"
 )
-"""Versions, GUIDs, process ids, durations, dates, log paths, and a chaos test's counts unless they are zero."""
+"""Versions, GUIDs, process ids, durations, dates, log paths, and a chaos test's nonzero counts."""
 _ANY_OUTPUT = "...\n"
 
 
