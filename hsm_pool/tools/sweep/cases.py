@@ -26,6 +26,7 @@ class Skip(Enum):
 
     REPEAT = "it repeats a tested request (see --max-repeats)"
     UNSUPPORTED = "the fault cannot be injected into this request"
+    DENIED = "it gets a 403 without faults too"
     VARIES = "only one of the two runs without faults sent it"
     FEWER_REPEATS = "the run repeated it less often than the runs without faults, as a poll does"
     CAUSED_LIMIT = (

@@ -17,7 +17,7 @@ from hsm_pool.tools.sweep import jobs, second_faults, suspicions
 from hsm_pool.tools.sweep.cases import Row, Skip, rows_of
 from hsm_pool.tools.sweep.jobs import KEEPS_STATE, Jobs
 from hsm_pool.tools.sweep.outcomes import Outcome
-from hsm_pool.tools.sweep.plan import AFTER, LOST_RESPONSE, SweepPlan, split_case
+from hsm_pool.tools.sweep.plan import AFTER, FORBIDDEN, LOST_RESPONSE, SweepPlan, split_case
 from hsm_pool.tools.sweep.requests import Run
 from hsm_pool.tools.sweep.result import Case, SweepResult
 from hsm_pool.tools.sweep.second_faults import FirstFault, Planned
@@ -168,6 +168,8 @@ class _Sweep:
             return planned.row.skip
         if planned.fault == LOST_RESPONSE and not (request.succeeded or request.over_rest):
             return Skip.UNSUPPORTED  # gRPC delivers an error despite this fault
+        if planned.fault == FORBIDDEN and request.status in {"403", "PERMISSION_DENIED"}:
+            return Skip.DENIED  # the program could not tell the fault from the real response
         if len(self._planned) == self._plan.cases_max:
             return Skip.LIMIT
         return None

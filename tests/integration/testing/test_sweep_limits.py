@@ -146,6 +146,15 @@ def test_a_passing_check_excuses_a_missing_response(sweep):
     assert sweep("send keys; true", check="true")["verdict"] == "valid"
 
 
+def test_a_program_may_ignore_the_403_that_it_gets_without_faults(sweep):
+    script = """
+    send keys/off/create --json '{"kty": "RSA", "attributes": {"enabled": false}}' || exit
+    send keys/off/encrypt --json '{"alg": "RSA-OAEP-256", "value": "AA"}' || true"""
+    result = sweep(script, ("403",))
+    assert result["verdict"] == "valid"
+    assert [each["request"] for each in result["skipped"]] == ["KeyEncrypt off"]
+
+
 def test_a_poll_that_ends_sooner_than_in_the_clean_runs_is_no_gap(sweep):
     script = "echo >>runs; send keys || send keys; if [ $(wc -l <runs) -le 2 ]; then send keys; fi"
     result = sweep(script)
