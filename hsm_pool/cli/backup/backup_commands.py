@@ -290,7 +290,8 @@ def restore(location: str, yes: bool, accept_exceptions: bool, common: CommonOpt
         echo(f"{_taken(manifest)}; it lacks any later change, even a revocation", err=True)
         exceptions = _warn_of_exceptions(counts)
         if counts.review.blocking and not accept_exceptions:
-            _fail_as_weaker(counts.review, pool.connection, f"mhsm backup restore --from {quote(location)}")
+            command = shlex.join(["mhsm", "backup", "restore", "--from", location, *["--yes"] * yes])
+            _fail_as_weaker(counts.review, pool.connection, command)
         if unreadable := backups.restore_warning(source):
             warn(unreadable)
         source_pool_id = _manifest_summary(manifest)["source_pool_id"]
@@ -298,7 +299,7 @@ def restore(location: str, yes: bool, accept_exceptions: bool, common: CommonOpt
         if pool.connection.payment:
             echo("any Payment HSM local master keys (LMKs) in the backup replace this pool's LMKs", err=True)
             lmk_hint = "\nmhsm payment status"
-        elif source_pool_id != pool.connection.pool_id:
+        elif source_pool_id != pool.connection.pool_id and not counts.review.HasField("backup"):
             lmk_hint = "\nif the backup has Payment HSM LMKs, restart the pool with --payment, "
             lmk_hint += "and check the backup again"
         replaced = format_count(counts.keys_replaced, "object")
