@@ -24,6 +24,7 @@ mhsm clock advance 31d
 read -r -t 60 -u 3 rotated
 echo "the webhook received $first, then $rotated"
 [ "$rotated" != "$first" ]
+mhsm clock advance 25h # Azure's services take up to a day to use a new version
 tofu apply -auto-approve -refresh-only
 [ "$(tofu output -raw sql_key)" = "$rotated" ]
 [ "$(tofu output -raw disk_key)" = "$rotated" ]

@@ -92,7 +92,7 @@ def test_a_full_backup_restores_all_keys(user: RestClient, storage: Azurite, by_
     opened = (
         container(storage, useManagedIdentity=True)
         if by_identity
-        else container(storage, token=storage.shared_access_signature(CONTAINER))
+        else container(storage, token=storage.shared_access_signature(CONTAINER, "rcdwl"))
     )
     kept = create_key(user, f"kept-{by_identity}")
     assert await_job(user, user.call("POST", "/prebackup", opened))["status"] == "Succeeded"
