@@ -177,6 +177,8 @@ def storage(pool: BenchmarkPool, directory: Path) -> Iterator[dict[str, str]]:
 def external_keys(pool: BenchmarkPool, port: int) -> Iterator[dict[str, str]]:
     """Run an external key manager for a pool; yield the variables that the suites need for it."""
     side = PoolSide(pool.connection)
+    client = tokens.development_token(pool.connection, "development")["oid"]
+    pool.mhsm("role", "assignment", "create", "--assignee", client, "--role", "Managed HSM EKM Administrator")
     with ExternalKeyManager({_EXTERNAL_KEY: os.urandom(32)}, *side.client_certificate(), port) as manager:
         side.connect(manager)
         yield {

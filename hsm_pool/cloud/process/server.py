@@ -168,6 +168,17 @@ class Issuer:
         token = self._sign({**claims, "iat": now, "nbf": now, **_requested(resource)})
         return _token_response(token, claims["exp"] - now)
 
+    def for_grpc(self, token: str) -> str:
+        """Return a token that a partition has accepted over REST, without the resource that was requested.
+
+        At the pool's own URL, that resource is the host's domain, which gRPC does not accept.
+        """
+        try:
+            claims = jwt.decode(token, self._key, registry=_REGISTRY).claims
+        except JoseError:
+            return token  # the partition decides
+        return self._sign(claims) if claims.pop(REQUESTED_RESOURCE_CLAIM, None) else token
+
     def token_of_client(self, client_id: str, secret: str, resource: str = "") -> dict[str, Any]:
         """Return an Entra ID token response, or raise ValueError if the client id or the secret is wrong."""
         known = self._client_secret.encode()
@@ -403,7 +414,9 @@ class _Handler(PersistentHandler):
             self._send_json(403, {"error": "access_denied"})
             return
         try:
-            job, overlaps = self.server.courier.begin(json.loads(body))
+            request = json.loads(body)
+            request["token"] = self.server.issuer.for_grpc(request["token"])
+            job, overlaps = self.server.courier.begin(request)
             self._send_json(202, job, [(OVERLAP_HEADER, "true")] if overlaps else [])
         except (ValueError, KeyError, TypeError, RecursionError):
             self._send_json(400, {"error": "invalid_request"})

@@ -167,6 +167,28 @@ def test_a_failed_job_reports_its_cause(user: RestClient, storage: Azurite) -> N
         assert "no complete backup" in failed["error"]["message"]
 
 
+def test_a_job_works_with_a_token_for_the_resource_of_the_challenge(
+    pool: RunningPool, user: RestClient, storage: Azurite
+) -> None:
+    """Azure's SDKs request that resource. The job passes the token on to gRPC, which has other audiences."""
+    from azure.identity import ClientSecretCredential
+
+    rest, host = pool.connection.rest, f"127.0.0.1:{user.port}"
+    challenge = user.call("GET", "/keys", Authorization="", Host=host).headers["www-authenticate"]
+    (resource,) = re.findall(r'resource="(.*?)"', challenge)
+    credential = ClientSecretCredential(
+        rest.tenant_id,
+        rest.client_id,
+        rest.client_secret,
+        authority=rest.authority,
+        connection_verify=rest.ca_file,
+    )
+    bearer = f"Bearer {credential.get_token(f'{resource}/.default').token}"
+    body = container(storage, useManagedIdentity=True)
+    job = await_job(user, user.call("POST", "/backup", body, Authorization=bearer, Host=host))
+    assert job["status"] == "Succeeded", job
+
+
 def test_an_invalid_request_starts_no_job(user: RestClient) -> None:
     """A request with no storage, both credentials or neither, or no folder is rejected immediately."""
     url = "https://127.0.0.1:1/account/container"
