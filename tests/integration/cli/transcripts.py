@@ -87,6 +87,7 @@ RULES: tuple[tuple[str, str], ...] = (
     (r"<secret memory>", r"\b(?:memfd_secret|mlock)\b"),
     (r"  <version>  <process ids>", r"  \d+\.\d+\.\d+  \d+ \d+ \d+$"),
     ("127.0.0.1:<port>", r"127\.0\.0\.1:\d+"),
+    (r'"strict_rules": <rules>', r'"strict_rules": \[[^\]]*\]'),
     # Depends on this machine's kernel.
     (r'"\1": <measures>', r'"((?:ceremony_child_|node_agent_)?hardening)": \[[^\]]*\]'),
     (r'"bubblewrap": <sandbox>', r'"bubblewrap": (?:true|false)'),
