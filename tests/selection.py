@@ -100,9 +100,8 @@ def is_full(config: pytest.Config) -> bool:
 
 
 def is_soak(config: pytest.Config) -> bool:
-    """Return whether soak tests run at their full length: with --soak, or with --full and a named path."""
-    named = config.args_source is pytest.Config.ArgsSource.ARGS
-    return bool(config.getoption("--soak") or (config.getoption("--full") and named))
+    """Return whether soak tests run at their full length."""
+    return bool(config.getoption("--soak"))
 
 
 def _is_basic(markers: set[str]) -> bool:
@@ -165,11 +164,9 @@ def _in_tier(item: pytest.Item) -> bool:
         return False
     if config.getoption("--quick") and markers & _NOT_QUICK:
         return False
-    if config.getoption("--soak"):
+    if is_soak(config):
         return bool(markers & {"soak", "longer_with_soak"})
-    if "soak" in markers:
-        return is_soak(config)
-    return "full" not in markers or is_full(config)
+    return "soak" not in markers and ("full" not in markers or is_full(config))
 
 
 def _is_named(item: pytest.Item) -> bool:

@@ -115,7 +115,7 @@ def test_shards_are_balanced_by_recorded_duration(run, tmp_path):
         ((), {"plain", "longer"}),
         (("--full",), {"plain", "longer", "full"}),
         (("--soak",), {"longer", "soak"}),
-        (("--full", "tests/test_tiers.py"), {"plain", "longer", "full", "soak"}),
+        (("--full", "tests/test_tiers.py"), {"plain", "longer", "full"}),
         (("tests/test_tiers.py::test_soak",), {"soak"}),
     ],
 )
