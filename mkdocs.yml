@@ -46,80 +46,86 @@ nav:
   - Overview: index.md
   - Getting started:
       - getting-started/install.md
-      - getting-started/run-a-program.md
-      - getting-started/test-with-pytest.md
-      - getting-started/deploy-a-template.md
+      - getting-started/grpc-client.md
       - getting-started/first-ceremony.md
-      - getting-started/patch-a-pool.md
+      - getting-started/failover-test.md
       - getting-started/offline-officers.md
+      - getting-started/patch-a-pool.md
   - Guides:
-      - Azure programs:
-          - guides/azure/run.md
-          - guides/azure/isolation.md
-          - guides/azure/company-network.md
-          - guides/azure/kubernetes.md
-          - guides/azure/vaults.md
-          - guides/azure/secrets.md
-          - guides/azure/certificates.md
-          - guides/azure/resource-manager.md
-          - guides/azure/deployments.md
-          - guides/azure/identities.md
-          - guides/azure/microsoft-services.md
-          - guides/azure/events.md
-          - guides/azure/diagnostic-logs.md
-          - guides/azure/azure-policy.md
-          - guides/azure/customer-managed-keys.md
-          - guides/azure/blobs.md
-      - Languages:
-          - guides/languages/java.md
-          - guides/languages/dotnet.md
-          - guides/languages/go.md
-          - guides/languages/ide.md
-      - Testing:
-          - guides/testing/pytest.md
-          - guides/testing/seed.md
-          - guides/testing/reset.md
-          - guides/testing/reuse.md
-          - guides/testing/test-tools.md
-          - guides/testing/testcontainers.md
-          - guides/testing/test-controls.md
-          - guides/testing/compatibility.md
-          - guides/testing/access-report.md
-          - guides/testing/regions.md
+      - gRPC clients and keys:
+          - guides/protocols/grpc.md
+          - guides/keys/keys.md
+          - guides/keys/key-release.md
+          - guides/keys/roles.md
+          - guides/keys/tokens.md
+      - Ceremonies and recovery:
+          - guides/operating/ceremonies.md
+          - guides/operating/officer-tokens.md
+          - guides/operating/backup.md
+          - guides/operating/recovery-drill.md
+          - guides/operating/recovery.md
+      - Chaos tests:
           - guides/testing/chaos.md
           - guides/testing/sweep.md
           - guides/testing/service-tests.md
           - guides/testing/random-chaos.md
+          - guides/testing/regions.md
           - guides/testing/demo.md
-      - Keys and access:
-          - guides/keys/keys.md
-          - guides/keys/key-hierarchy.md
-          - guides/keys/key-release.md
-          - guides/keys/external-keys.md
-          - guides/keys/roles.md
-          - guides/keys/azure-rbac.md
-          - guides/keys/tokens.md
+      - Test suites:
+          - guides/testing/pytest.md
+          - guides/testing/testcontainers.md
+          - guides/testing/reuse.md
+          - guides/testing/test-tools.md
+          - guides/testing/seed.md
+          - guides/testing/reset.md
+          - guides/testing/test-controls.md
       - Operating a pool:
           - guides/operating/pools.md
           - guides/operating/etcd.md
           - guides/operating/service.md
           - guides/operating/container.md
+          - guides/operating/machines.md
           - guides/operating/console.md
-          - guides/operating/ceremonies.md
-          - guides/operating/officer-tokens.md
-          - guides/operating/recovery.md
-          - guides/operating/recovery-drill.md
-          - guides/operating/azure.md
-          - guides/operating/backup.md
           - guides/operating/audit.md
+          - guides/operating/trouble.md
+          - guides/operating/errors.md
           - guides/operating/controller.md
           - guides/operating/firmware.md
           - guides/operating/upgrading.md
-          - guides/operating/machines.md
-          - guides/operating/trouble.md
-          - guides/operating/errors.md
-      - Other protocols:
-          - guides/protocols/grpc.md
+  - Azure and other protocols:
+      - Azure tutorials:
+          - getting-started/run-a-program.md
+          - getting-started/test-with-pytest.md
+          - getting-started/deploy-a-template.md
+      - Azure programs:
+          - guides/azure/run.md
+          - guides/azure/isolation.md
+          - guides/azure/company-network.md
+          - guides/azure/kubernetes.md
+          - guides/languages/java.md
+          - guides/languages/dotnet.md
+          - guides/languages/go.md
+          - guides/languages/ide.md
+          - guides/azure/identities.md
+          - guides/azure/microsoft-services.md
+          - guides/keys/azure-rbac.md
+          - guides/testing/access-report.md
+          - guides/testing/compatibility.md
+          - guides/keys/key-hierarchy.md
+          - guides/keys/external-keys.md
+          - guides/operating/azure.md
+      - Key Vault and Azure resources:
+          - guides/azure/vaults.md
+          - guides/azure/secrets.md
+          - guides/azure/certificates.md
+          - guides/azure/resource-manager.md
+          - guides/azure/deployments.md
+          - guides/azure/events.md
+          - guides/azure/diagnostic-logs.md
+          - guides/azure/azure-policy.md
+          - guides/azure/customer-managed-keys.md
+          - guides/azure/blobs.md
+      - "PKCS #11 and payment":
           - guides/protocols/pkcs11.md
           - guides/protocols/payment.md
   - Concepts:
@@ -131,34 +137,34 @@ nav:
       - concepts/growth.md
       - concepts/decisions.md
   - Reference:
+      - reference/grpc-api.md
+      - reference/python.md
+      - reference/python-methods.md
+      - reference/algorithms.md
       - reference/commands.md
       - reference/cli.md
       - reference/status.md
-      - reference/clients.md
-      - reference/python.md
-      - reference/python-methods.md
-      - reference/public-api.md
-      - reference/algorithms.md
-      - reference/audit-format.md
-      - reference/console-pages.md
       - reference/fabric.md
-      - reference/grpc-api.md
-      - reference/pkcs11-tokens.md
-      - reference/payment-hsm.md
-      - reference/payment-commands.md
-      - reference/policy-rules.md
-      - reference/compatibility-rules.md
       - reference/chaos-faults.md
+      - reference/limits.md
+      - reference/monitoring.md
+      - reference/console-pages.md
+      - reference/seed-file.md
+      - reference/data-directory.md
+      - reference/audit-format.md
+      - reference/clients.md
+      - reference/differences.md
+      - reference/compatibility-rules.md
+      - reference/policy-rules.md
       - reference/built-in-roles.md
       - reference/resource-types.md
       - reference/templates.md
-      - reference/seed-file.md
       - reference/gateway.md
-      - reference/limits.md
-      - reference/differences.md
-      - reference/monitoring.md
-      - reference/data-directory.md
+      - reference/pkcs11-tokens.md
+      - reference/payment-hsm.md
+      - reference/payment-commands.md
       - reference/tested-with.md
+      - reference/public-api.md
       - reference/glossary.md
       - reference/other-emulators.md
       - reference/upgrade-notes.md

@@ -44,8 +44,6 @@ def test_not_entered(managed_hsm_chaos):
 def machine(tmp_path):
     guide = documented_program("guides/testing/chaos.md", "## Test a client's failover")
     (tmp_path / "test_user.py").write_text(guide + OTHER_TESTS)
-    with_grpc = documented_program("guides/testing/chaos.md", "### With a gRPC client")
-    (tmp_path / "test_grpc.py").write_text(with_grpc)  # pytest-mhsm has no gRPC client
     with unprivileged_machine() as enter:
         yield Machine([*enter, f"--wd={tmp_path}"], tmp_path)
 
@@ -68,15 +66,14 @@ def check_summary(output):
 
 
 def test_only_a_certain_miss_fails_and_the_failed_run_leaves_only_its_logs(machine, tmp_path):
-    output = machine.run(*PYTEST, "--junitxml=junit.xml", "test_user.py", "test_grpc.py", code=1).stdout
-    assert "5 passed, 1 error" in output
+    output = machine.run(*PYTEST, "--junitxml=junit.xml", "test_user.py", code=1).stdout
+    assert "4 passed, 1 error" in output
     assert "ERROR test_user.py::test_not_entered" in output
     named = '<property name="mhsm_fault" value="pause-partition at partition'
     assert (tmp_path / "junit.xml").read_text().count(named) == 3
     (logs,) = machine.temporary.glob("mhsm-*")
     assert f"mhsm: the pool's logs are in {logs}" in output
     assert {file.suffix for file in logs.rglob("*") if file.is_file()} == {".log"}
-    assert "killed_partition: chaos: KeySign signer met kill-partition at partition" in output
     check_summary(output)
 
 

@@ -91,7 +91,7 @@ def test_topics_are_grouped_as_in_the_navigation_of_the_manual() -> None:
     navigation = yaml.safe_load((ROOT / "mkdocs.yml").read_text().partition("\nnav:")[2])
     topics = listing("help")
     assert [(heading, set(rows)) for heading, rows in topics.items()] == list(sections_of(navigation))
-    assert "Security domain" in topics["Operating a pool"]["azure"]
+    assert "Security domain" in topics["Azure programs"]["azure"]
 
 
 @pytest.mark.parametrize("link", ["recovery.md", "../guides/operating/recovery.md#upload"])

@@ -116,6 +116,13 @@ def test_patch_a_pool(from_wheel, tmp_path):
     follow(page("patch-a-pool"), from_wheel, tmp_path)
 
 
-def test_the_complete_grpc_client(from_wheel, tmp_path):
-    guide = (ROOT / "docs/guides/protocols/grpc.md").read_text()
-    follow(tutorials.section(guide, "A complete client"), from_wheel, tmp_path)
+def test_grpc_client(from_wheel, tmp_path):
+    follow(page("grpc-client"), from_wheel, tmp_path)
+
+
+def test_failover_test(from_wheel, tmp_path):
+    follow(page("failover-test"), from_wheel, tmp_path)
+
+
+def test_recovery_drill(from_wheel, tmp_path):
+    follow((ROOT / "docs/guides/operating/recovery-drill.md").read_text(), from_wheel, tmp_path)
