@@ -297,8 +297,8 @@ class DocumentStore:
         self._file.touch(0o600)
         database = sqlite3.connect(self._file, isolation_level=None, check_same_thread=False)
         try:
-            # With a write-ahead log, the loss of that file would silently undo committed changes. Release 1.2
-            # used one; the exclusive lock lets SQLite apply it without shared memory, on any file system.
+            # With a write-ahead log, the loss of that file would silently undo committed changes. A pool
+            # of 1.2 can have one; the exclusive lock lets SQLite apply it without shared memory.
             for setting in (
                 "locking_mode=EXCLUSIVE",
                 "journal_mode=TRUNCATE",

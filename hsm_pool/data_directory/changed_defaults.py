@@ -13,7 +13,7 @@ from hsm_pool.data_directory import auto_heal, node_settings, pool_files
 def notice(directory: Path) -> list[str]:
     """Return the lines to show before the pool starts. There are none once this release has started it."""
     version = pool_files.last_version(directory)
-    # Releases before 1.0 left no record. A pool that has never run has no audit log.
+    # A pool of 0.1.0 has no recorded version. A pool that has never run has no audit log either.
     is_earlier = version.startswith(("0.", "1.")) if version else any(directory.glob("nodes/*/audit/*"))
     if not is_earlier:
         return []

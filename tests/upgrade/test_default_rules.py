@@ -25,13 +25,14 @@ def test_a_patched_pool_of_1_9_gets_the_default_and_can_opt_out(program_of, tmp_
     where, program = f"--data-dir={directory}", program_of(VERSION_1_9)
     try:
         program.commands("mhsm up --activate", "mhsm firmware release", "mhsm-fabric patch 1", home=tmp_path)
-        statuses = [status_of_a_mistake(directory)]
+        statuses, notices = [status_of_a_mistake(directory)], []
         program.commands("mhsm down", home=tmp_path)
         for options in ((), ("--no-strict",), (), ("--strict-except=default",)):
-            mhsm("up", where, *options)
+            notices.append("changes this pool's defaults" in mhsm("up", where, *options).stderr)
             assert versions(directory) == [1, 1, 1]
             statuses.append(status_of_a_mistake(directory))
             mhsm("down", where)
         assert statuses == [200, 415, 200, 200, 415]
+        assert notices == [True, False, False, False]
     finally:
         mhsm("down", where, check=False)

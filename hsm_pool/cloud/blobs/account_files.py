@@ -43,7 +43,7 @@ def has_state(directory: Path) -> bool:
 
 def check(directory: Path) -> None:
     """Raise ApiError if an index, or content that a blob refers to, is missing or truncated."""
-    # Release 1.2 wrote no marker.
+    # An account that release 1.2 stored has no marker.
     if not (_marker(directory).exists() or any(directory.glob(f"{_EXTENTS}/*"))):
         return
     for index in (_EXTENT_INDEX, _BLOB_INDEX):

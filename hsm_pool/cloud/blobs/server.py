@@ -110,7 +110,7 @@ class BlobServer(BoundedServer):
                 existing &= {addressed}
             creates = request.method == "PUT" and operations.changed_container(request)
             if creates and not self.access.compat.enforces(CONTAINER_EXISTS):
-                return  # programs for release 1.0 had to create each container here too
+                return  # without the rule, a program may create an existing container again
             for name in existing - emulator.containers:
                 self._change_container("PUT", name, account, emulator)
                 emulator.containers.add(name)

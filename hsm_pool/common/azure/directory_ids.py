@@ -33,7 +33,7 @@ def is_generated(text: str) -> bool:
 
 
 def is_application_id(text: str) -> bool:
-    """Return whether :func:`new_application_id` returned this text. Release 1.1 used only :func:`new_id`."""
+    """Return whether :func:`new_application_id` returned this text. IDs that 1.1 stored lack its checksum."""
     return _has_checksum(text, _APPLICATION_LABEL)
 
 

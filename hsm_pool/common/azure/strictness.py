@@ -31,7 +31,7 @@ class Strictness:
         if settings.strict:
             enforced = [name for name in _ENFORCEABLE if name not in settings.strict_except]
             return cls.enforcing(enforced, testing=settings.testing)
-        # Releases up to 1.9 stored false, without exceptions, for every pool whose owner did not choose.
+        # In the settings of 1.9 and earlier, false without exceptions means that the owner did not choose.
         return cls(strict=False) if settings.strict_except else cls()
 
     @classmethod

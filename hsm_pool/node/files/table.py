@@ -232,7 +232,7 @@ KINDS: Final = (
         checks.json_object,
         otherwise="delete the file and its .spare, and store the object in the token again",
     ),
-    # A journal holds no committed change. Release 1.2 left a write-ahead log instead, if it was killed.
+    # A journal holds no committed change. A killed pool of release 1.2 has a write-ahead log instead.
     Kind(Recovery.REQUIRED, _in("token-issuer", "*.db-journal", "*.db-wal")),
     Kind(Recovery.REQUIRED, ("token-issuer/blobs/*",)),  # checked when the storage account is opened
     # A node's state.

@@ -1,7 +1,7 @@
 """Selects and verifies the backup keys that the pool header has put in force.
 
 A keyring may also hold the key of a generation that was only proposed. That key must not open a backup or
-leave the pool. In releases up to 1.4, a rejected ceremony could replace the active key, so that key is
+leave the pool. A pool that 1.4 or earlier ran can hold such a key as its active one, so the active key is
 compared with the security domain's public key before anything relies on it.
 """
 

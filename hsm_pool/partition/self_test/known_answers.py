@@ -1,8 +1,7 @@
 """The first 128 bits of the SHA-256 digest of each deterministic self-test's result.
 
 They were recorded from code that passes the published vectors in tests/vectors and tests/integration/payment.
-The answers of the storage tests are those of release 1.7.0. Those of the "formats" tests include the names of
-the model's fields, so they change if a field is renamed.
+The answers of the "formats" tests include the names of the model's fields, so they change if one is renamed.
 """
 
 from __future__ import annotations

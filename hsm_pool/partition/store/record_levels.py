@@ -30,7 +30,7 @@ AZURE_POLICY: Final = 7
 EKM_ADMINISTRATOR: Final = 8
 """Below this level, the role EKM Administrator and Azure's names for its data actions grant nothing."""
 REGIONS: Final = 9
-# From level 10 on, a partition accepts a renewal within a transaction. Only 1.3 to 1.6 send those.
+# Level 10 accepts a renewal within a transaction, which only firmware of 1.3 to 1.6 sends.
 FAULT_OCCURRENCES: Final = 11
 """Below this level, a partition ignores an injected fault's ``skip`` and ``name``."""
 FAULT_TIMING: Final = 12

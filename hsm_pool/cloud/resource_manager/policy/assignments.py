@@ -85,7 +85,7 @@ def rules_bytes(assignments: Iterable[Document]) -> int:
 def room_bytes(documents: DocumentStore, replaced: Iterable[Document]) -> int:
     """Return how large the rules may be that take the place of those of the assignments ``replaced``."""
     used = rules_bytes(documents.below(SUBSCRIPTION_KEY, TYPE))
-    # Release 1.1 had no limit. Assignments that exceed it can still be changed, but cannot grow.
+    # Assignments that release 1.1 stored can exceed the limit. They can be changed, but cannot grow.
     return max(RULES_BYTES_MAX - used, 0) + rules_bytes(replaced)
 
 

@@ -40,7 +40,7 @@ def config(documents: DocumentStore, site: ResourceId, section: str) -> Document
     def stored(name: str) -> Any:
         return field_at(documents.get(site.child("config", name).key), "properties")
 
-    # Release 1.0 stored each body as it was sent, and added a provisioning state.
+    # A section that release 1.0 stored is the request's body with a provisioning state.
     if section != _WEB and (own := stored(section)) is not None:
         return _without(own, "provisioningstate")
     inline, web = _split(field_at(documents.get(site.key), "properties", "siteConfig")), _split(stored(_WEB))
