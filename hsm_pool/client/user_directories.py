@@ -14,6 +14,12 @@ def state() -> Path:
     return Path(os.environ.get("XDG_STATE_HOME") or _home() / ".local" / "state") / "mhsm"
 
 
+def unless_selected(directory: Path | str) -> Path | None:
+    """Return a data directory, or None if a command without --data-dir selects it."""
+    selected = os.environ.get("MHSM_DATA_DIR") or state()
+    return None if os.path.realpath(directory) == os.path.realpath(selected) else Path(directory)
+
+
 def data() -> Path:
     base = Path(os.environ.get("XDG_DATA_HOME", ""))
     if not base.is_absolute():  # the specification says to ignore relative paths

@@ -9,6 +9,7 @@ import click
 from click.core import ParameterSource
 
 from hsm_pool.cli.common.terminal import echo, escape
+from hsm_pool.client import command_lines
 from hsm_pool.errors import (
     CertificateInProgress,
     DeletedKeyNotFound,
@@ -33,9 +34,7 @@ COMMAND = re.compile(r"(?:mhsm|mhsm-fabric|openssl|apt-get) [a-z]|curl -")
 """Matches a line that is a runnable command. Any other line is a hint."""
 
 
-def quote(value: object) -> str:
-    """Return a path or name as one shell word. Every value in a suggested command must go through this."""
-    return shlex.quote(str(value))
+quote = command_lines.quote
 
 
 def hint_lines(next_steps: str) -> list[str]:

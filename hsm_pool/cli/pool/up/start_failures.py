@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from hsm_pool.client.command_lines import command
+
 if TYPE_CHECKING:
     from hsm_pool.client.connection import Connection
     from hsm_pool.node.provisioning.ports import TakenPort
@@ -25,7 +27,8 @@ def explain_port_in_use(port: TakenPort, *, is_rest_port: bool = False) -> tuple
     if port.data_directory:
         text = f"port {port.endpoint} is taken by the pool in {port.data_directory}"
         copy = "a copied pool has the same ports as the original, so only one can run at a time"
-        return f"{text}: {copy}", f"stop that one first: mhsm down --data-dir {port.data_directory}"
+        stop = command("mhsm down --data-dir {}", port.data_directory)
+        return f"{text}: {copy}", f"stop that one first\n{stop}"
     if port.process_id is None:
         return (
             f"port {port.endpoint} is taken by another process",
