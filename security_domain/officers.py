@@ -60,7 +60,19 @@ def parse_officer(certificate_der: bytes) -> Officer:
     if not isinstance(key, rsa.RSAPublicKey):
         raise InvalidOfficers("an officer's key must be an RSA key")
     _check_size(key.key_size)
-    return Officer(certificate_der, encode(hashlib.sha256(certificate_der).digest()), key)
+    return Officer(certificate_der, thumbprint_of(certificate_der), key)
+
+
+def thumbprint_of(certificate_der: bytes) -> str:
+    return encode(hashlib.sha256(certificate_der).digest())
+
+
+def common_name(certificate_der: bytes) -> str:
+    try:
+        subject = x509.load_der_x509_certificate(certificate_der).subject
+    except ValueError:  # the pool uses only the key, so it accepts a malformed subject
+        return ""
+    return next((str(name.value) for name in subject.get_attributes_for_oid(NameOID.COMMON_NAME)), "")
 
 
 def _check_size(bits: int) -> None:

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 from hsm_pool.errors import MHSMError
 from hsm_pool.limits import PARTITIONS
@@ -13,6 +13,7 @@ from mhsm.security_domain.v1 import security_domain_pb2
 if TYPE_CHECKING:
     from hsm_pool.client.pool import Pool
 
+T = TypeVar("T")
 SUPERSEDED = "superseded by another ceremony or by rotate-kek"
 
 
@@ -29,23 +30,26 @@ def stage(ceremony: security_domain_pb2.Ceremony) -> str:
     return "new officers" if ceremony.new_file else "old quorum"
 
 
+def query_each(query: Callable[[int], T], partitions: Iterable[int]) -> dict[int, T | str]:
+    """Return each partition's result, or the error message if its query fails."""
+
+    def ask(index: int) -> T | str:
+        try:
+            return query(index)
+        except MHSMError as error:
+            return error.message
+
+    # In parallel, because a query is retried for seconds while its partition has no lease.
+    with ThreadPoolExecutor(PARTITIONS) as threads:
+        results = {index: threads.submit(ask, index) for index in partitions}
+    return {index: each.result() for index, each in results.items()}
+
+
 def active_ceremonies(
     pool: Pool, partitions: Iterable[int] = range(PARTITIONS)
 ) -> dict[int, security_domain_pb2.Ceremony | str]:
     """Return each partition's ceremony in progress, if any, or the error message if its query fails."""
-    # In parallel, because a query is retried for seconds while its partition has no lease.
-    with ThreadPoolExecutor(PARTITIONS) as threads:
-        queries = {index: threads.submit(pool.get_ceremony, index) for index in partitions}
-    ceremonies: dict[int, security_domain_pb2.Ceremony | str] = {}
-    for index, query in queries.items():
-        try:
-            ceremony = query.result()
-        except MHSMError as error:
-            ceremonies[index] = error.message
-            continue
-        if ceremony:
-            ceremonies[index] = ceremony
-    return ceremonies
+    return {index: each for index, each in query_each(pool.get_ceremony, partitions).items() if each}
 
 
 def progress(ceremony: security_domain_pb2.Ceremony) -> str:

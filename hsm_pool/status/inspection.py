@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta
+from functools import partial
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.client import real_clock, region_pair
+from hsm_pool.client import calls, real_clock, region_pair
 from hsm_pool.client.connection import Connection
 from hsm_pool.client.pool import Pool
 from hsm_pool.common import held_faults
@@ -22,7 +23,7 @@ from hsm_pool.status.observations import Files, Observations, PausedProcess
 from hsm_pool.status.partitions import process_state, read_status_rows
 from hsm_pool.status.rows import PartitionStatus, ready_for_queries, serving_indexes
 from mhsm.backup.v1.backup_pb2 import Restore
-from mhsm.security_domain.v1.security_domain_pb2 import Ceremony
+from mhsm.security_domain.v1.security_domain_pb2 import Ceremony, GetCeremonyResponse
 
 _EXPIRY_WARNING: Final = timedelta(days=180)
 
@@ -40,7 +41,8 @@ def inspect(pool: Pool, connection: Connection, files: Files | None = None) -> R
     health = redundancy.check(pool, connection, rows)
     for node in health.foreign_members:  # its agent finds that out only when the member starts again
         rows[node].store_disk_lost = True
-    in_progress, restore = _read_activity(pool, connection, rows)
+    domains, restore = _read_activity(pool, connection, rows)
+    in_progress = {index: each.ceremony for index, each in domains.items() if each.HasField("ceremony")}
     files = files or read_files(connection)
     annotate_activation(rows, in_progress, recovers_disk=files.recovers_disk)
     controller = connection.fabric_controller.get("process_id")
@@ -58,6 +60,7 @@ def inspect(pool: Pool, connection: Connection, files: Files | None = None) -> R
         if any(row.responds for row in rows)
         else process_facts.startup_message(connection),
         ceremonies=in_progress,
+        officers={index: tuple(each.officer_certificates_der) for index, each in domains.items()},
         sees_ceremonies=not connection.is_machine_directory,
         restore=restore,
         maintained_nodes=partition_states.in_maintenance(Path(connection.data_directory, "fabric")),
@@ -144,13 +147,13 @@ def annotate_activation(
 
 def _read_activity(
     pool: Pool, connection: Connection, rows: list[PartitionStatus]
-) -> tuple[dict[int, Ceremony], Restore | None]:
+) -> tuple[dict[int, GetCeremonyResponse], Restore | None]:
     if connection.is_machine_directory:  # its client may only query the status
         return {}, None
-    found = ceremonies.active_ceremonies(pool, ready_for_queries(rows))
-    in_progress = {index: each for index, each in found.items() if not isinstance(each, str)}
-    responded = [index for index in serving_indexes(rows) if not isinstance(found.get(index), str)]
-    return in_progress, restores.active_restore(pool, responded[0]) if responded else None
+    found = ceremonies.query_each(partial(pool.call, calls.get_security_domain()), ready_for_queries(rows))
+    domains = {index: each for index, each in found.items() if not isinstance(each, str)}
+    responded = [index for index in serving_indexes(rows) if index in domains]
+    return domains, restores.active_restore(pool, responded[0]) if responded else None
 
 
 def _read_regions(connection: Connection) -> region_pair.Status:

@@ -61,6 +61,8 @@ class Observations:
     """Whether it has recently written its status file. That only selects the remedy for its silence."""
     startup_message: str = ""
     ceremonies: Mapping[int, Ceremony] = field(default_factory=dict)
+    officers: Mapping[int, tuple[bytes, ...]] = field(default_factory=dict)
+    """The certificates of the officers in force, by the partition that reported them."""
     sees_ceremonies: bool = True
     """False in a machine's directory, whose client may only query the status."""
     restore: Restore | None = None

@@ -119,6 +119,7 @@ def _with_response(row: PartitionStatus, response: pool_pb2.GetPartitionStatusRe
         strict_rules=list(response.strict_rules),
         testing=response.testing,
         isolated=response.isolated,
+        purge_protection=response.purge_protection if response.HasField("purge_protection") else None,
         clock_offset_seconds=response.clock_offset_seconds,
         active_faults=response.active_faults,
         hardening=_measures(response.hardening),

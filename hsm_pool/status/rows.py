@@ -72,6 +72,7 @@ class PartitionStatus:
     store_alarm: bool | None = None
     audit_unwritable: bool | None = None
     isolated: bool | None = None
+    purge_protection: bool | None = None
 
     @property
     def is_here(self) -> bool:

@@ -127,7 +127,7 @@ roles.v1.RoleService DeleteRoleAssignment roleAssignments/delete/action key
 backup.v1.BackupService StartBackup backup/start/action pool
 backup.v1.BackupService ReadBackupPart backup/start/action pool
 backup.v1.BackupService FinishBackup backup/start/action pool
-backup.v1.BackupService CheckRestore restore/start/action pool
+backup.v1.BackupService CheckRestore backup/start/action pool
 backup.v1.BackupService StartRestore restore/start/action pool
 backup.v1.BackupService StageRestorePart restore/start/action pool
 backup.v1.BackupService CommitRestore restore/start/action pool
@@ -208,6 +208,8 @@ certificates.v1.CertificateService SetIssuer certificatecas/write vault
 certificates.v1.CertificateService UpdateIssuer certificatecas/write vault
 certificates.v1.CertificateService DeleteIssuer certificatecas/delete vault
 """
+ALTERNATIVES = {"/mhsm.backup.v1.BackupService/CheckRestore": "restore/start/action"}
+"""A second data action that allows a method."""
 STREAM = "/mhsm.crypto.v1.CryptoService/StreamOperations"
 """Each of its messages needs the data action of its own operation."""
 

@@ -37,7 +37,7 @@ from hsm_pool.cli.common.lazy import LazyGroup
 from hsm_pool.cli.common.options import (
     EXISTING_FILE,
     CommonOptions,
-    common_options,
+    as_administrator,
     output_directory_option,
     partition_option,
 )
@@ -91,7 +91,7 @@ audit_group.add_command(verify_proof)
 )
 @click.option("--follow", is_flag=True, help="Print new records until interrupted.")
 @_partition
-@common_options
+@as_administrator
 def tail(lines: int, follow: bool, chosen: tuple[int, ...], common: CommonOptions) -> None:
     """Show the newest audit records of all partitions. With --json, print one object per line.
 
@@ -170,7 +170,7 @@ def _newest_request(pool: Pool, index: int, count: int) -> audit_pb2.QueryRecord
     help="With azure, print the JSON lines that diagnostic settings deliver.",
 )
 @_partition
-@common_options
+@as_administrator
 def query(
     schema: str,
     limit: int | None,
@@ -255,7 +255,7 @@ def _stopped_entries(stopped: StoppedLogs, gaps: Gaps, wanted: Filter) -> list[I
 @audit_group.command("export", short_help="Export the logs and checkpoints of all partitions.")
 @output_directory_option("--output", help="Directory to create for the export; it must not exist.")
 @_partition
-@common_options
+@as_administrator
 def export(output: Path, chosen: tuple[int, ...], common: CommonOptions) -> None:
     """Export the logs and checkpoints of all partitions to a directory, for mhsm audit verify.
 
@@ -307,7 +307,7 @@ def _export(
     metavar="LOG",
     help="Id of a log that is known to be lost, for example because its partition was replaced.",
 )
-@common_options
+@as_administrator
 def verify(
     directory: Path | None,
     anchors: tuple[Path, ...],

@@ -21,7 +21,7 @@ from hsm_pool.cli.common.options import (
     EXISTING_FILE,
     NEW_FILE,
     CommonOptions,
-    common_options,
+    as_administrator,
     directory_options,
     partition_option,
 )
@@ -57,7 +57,7 @@ _GIVE_UP_SECONDS = 30.0
     "--output", type=NEW_FILE, required=True, help="File to create for the proof; it must not exist."
 )
 @owner_root_option
-@common_options
+@as_administrator
 def prove(
     record: int | None,
     partition: int,

@@ -33,7 +33,7 @@ from hsm_pool.common.health import etcd_versions
 from hsm_pool.data_directory import pool_files
 from hsm_pool.identity import issuer_key_cache, loopback_key_sets
 from hsm_pool.node.process_control import process_facts
-from hsm_pool.status import restores
+from hsm_pool.status import protection, restores
 from hsm_pool.status.inspection import RecentFiles, Report, inspect
 from hsm_pool.status.observations import Observations
 from hsm_pool.status.rows import PartitionStatus
@@ -165,6 +165,7 @@ def _document(connection: Connection, report: Report) -> dict[str, Any]:
         "pool_id": connection.pool_id,
         "version": pool_files.last_version(Path(connection.data_directory)),
         "attended": connection.attended,
+        **asdict(protection.find(observed)),
         "strict_rules": _strict_rules(rows),
         "testing": any(row.testing for row in rows),
         "partitions": [asdict(row) for row in rows],
@@ -191,6 +192,7 @@ def _lines(connection: Connection, report: Report, *, verbose: bool) -> Iterator
             f"partition {row.index}: on {observed.hosts[row.index]}" for row in rows if not row.is_here
         )
         yield from observed.health.lines()
+        yield from protection.find(observed).lines()
         if connection.disabled_hardening:
             yield f"disabled hardening: {', '.join(connection.disabled_hardening)}"
         if reason := hardening_status.why_no_landlock(connection, rows):

@@ -15,7 +15,6 @@ from pathlib import Path
 from typing import Any
 
 import click
-from cryptography import x509
 
 from hsm_pool.cli.common.exit_codes import QUORUM, VERIFICATION, fail
 from hsm_pool.cli.common.file_kinds import FileKind, reject_other_kind
@@ -302,17 +301,9 @@ def officer_names(domain_file: bytes) -> dict[str, str]:
     if not domain_file:
         return {}
     return {
-        entry.thumbprint: common_name(entry.certificate_der)
+        entry.thumbprint: officers.common_name(entry.certificate_der)
         for entry in container.parse(domain_file).officers
     }
-
-
-def common_name(certificate_der: bytes) -> str:
-    try:
-        subject = x509.load_der_x509_certificate(certificate_der).subject
-    except ValueError:  # the pool uses only the key, so it accepts a malformed subject
-        return ""
-    return next((str(name.value) for name in subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)), "")
 
 
 def certificates(paths: Iterable[Path]) -> list[bytes]:

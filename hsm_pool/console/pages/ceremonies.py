@@ -6,14 +6,13 @@ Officers submit their shares with the mhsm command, never through the console.
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from datetime import UTC, datetime
-from typing import Any, Final
+from typing import Final
 
 from starlette.responses import Response
 
 from hsm_pool.cli.security_domain import ceremony_progress
-from hsm_pool.cli.security_domain.attempts import common_name
 from hsm_pool.cli.security_domain.begin_ceremony_commands import require_no_ceremony
 from hsm_pool.client import calls
 from hsm_pool.client.pool import Pool
@@ -64,10 +63,9 @@ class _Domain:
 
 
 def _domain_in_force(pool: Pool, row: PartitionStatus) -> _Domain:
-    call: calls.Call[Any] = calls.get_ceremony()  # its own parser returns only the ceremony
-    response = pool.call(replace(call, parse=lambda whole: whole), row.index)
+    response = pool.call(calls.get_security_domain(), row.index)
     certificates = response.officer_certificates_der
-    named = [(common_name(der), officers.parse_officer(der).thumbprint) for der in certificates]
+    named = [(officers.common_name(der), officers.thumbprint_of(der)) for der in certificates]
     return _Domain(response.generation, row.required or 0, named)
 
 
@@ -78,7 +76,7 @@ def _progress(ceremony: security_domain_pb2.Ceremony, clients: Clients) -> _Prog
     rows = []
     file = ceremony.security_domain_file
     for entry in container.parse(file).officers if file else ():
-        name = common_name(entry.certificate_der) or f"Officer {entry.index}"
+        name = officers.common_name(entry.certificate_der) or f"Officer {entry.index}"
         key = f"{name}.key" if _FILE_STEM.fullmatch(name) else ceremony_progress.OFFICER_KEY
         files = ("--attempt", attempt, "--security-domain", domain, "--officer-key", key)
         submitted = entry.thumbprint in ceremony.accepted_officers

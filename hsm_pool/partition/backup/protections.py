@@ -36,11 +36,16 @@ def identity_of(domain_file: bytes) -> DomainFileIdentity:
     )
 
 
+def has_purge_protection(settings: PartitionSettings, state: State) -> bool:
+    """Return whether it is on, or is requested and will be turned on before the next purge."""
+    marker = Path(settings.data_directory).with_name(cloud_identity.PURGE_PROTECTION_FILE)
+    return state.pool().purge_protection or os.path.lexists(marker)
+
+
 def of_pool(settings: PartitionSettings, state: State, domain_file: DomainFileIdentity) -> Protections:
     """Describe the pool. This raises no error for a damaged settings file, which must not stop a backup."""
     pool, firmware = state.pool(), settings.firmware
     in_every_pool = {"client/administrator", *principals.built_in_ids(settings.pool_id)}
-    marker = Path(settings.data_directory).with_name(cloud_identity.PURGE_PROTECTION_FILE)
     return Protections(
         quorum=domain_file.required,
         officers=domain_file.officers,
@@ -54,7 +59,7 @@ def of_pool(settings: PartitionSettings, state: State, domain_file: DomainFileId
             firmware and not Path(firmware.root_file).is_relative_to(firmware.repository)
         ),
         stops_on_audit_failure=settings.audit_failure == "stop",
-        purge_protection=pool.purge_protection or os.path.lexists(marker),
+        purge_protection=has_purge_protection(settings, state),
         recoverable_days=pool.recoverable_days,
         key_limits=Protections.KeyLimits(
             keys_max=pool.keys_max or limits.KEYS_MAX,

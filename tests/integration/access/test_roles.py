@@ -49,7 +49,7 @@ from tests.support.every_method import BUSY, HEALTH, LINK, REGION_STATUS, WATCH,
 from tests.support.fabric_access import Fabric
 from tests.support.identities import Clients
 from tests.support.rest_client import DOWNLOAD, RestClient, download_body
-from tests.support.role_tables import ALLOWED, GUIDS, METHODS, STREAM
+from tests.support.role_tables import ALLOWED, ALTERNATIVES, GUIDS, METHODS, STREAM
 from tests.support.running_pool import CHANNEL_OPTIONS, RunningPool, TestOfficer, mhsm, until
 from tests.support.store_access import StoreAccess
 
@@ -144,7 +144,7 @@ def of_role(role: str | None, method: str) -> str:
     allowed = ALLOWED.get(role or "", frozenset())
     # The stream is sent a message that signs; each of its messages needs its own data action.
     wanted = "keys/sign/action" if method == STREAM else METHODS[method][0]
-    return "permitted" if wanted in allowed else "PERMISSION_DENIED"
+    return "permitted" if {wanted, ALTERNATIVES.get(method)} & allowed else "PERMISSION_DENIED"
 
 
 def expected(state: str, who: str, method: str) -> str:
@@ -169,7 +169,7 @@ def expected(state: str, who: str, method: str) -> str:
     if state == "PARTITION_DRAINED":
         return state
     if state == "RESTORE_STATE" and method != STREAM:
-        if not METHODS[method][0].startswith(("restore/", "securitydomain/")):
+        if not ALTERNATIVES.get(method, METHODS[method][0]).startswith(("restore/", "securitydomain/")):
             return state
     elif state == "RESTORE_STATE":
         return state

@@ -95,6 +95,7 @@ class PoolService:
             response.unreadable_versions = serving.unreadable_versions
             response.clock_unconfirmed = serving.clock_unconfirmed
             response.clock_disputed = serving.clock_disputed
+            response.purge_protection = serving.purge_protection
         response.wall_time_ms = wall_time_ms()
         return response
 

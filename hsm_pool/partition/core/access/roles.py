@@ -10,13 +10,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from enum import Enum
 from typing import Final, TypeVar
 
 from hsm_pool import limits
 from hsm_pool.common.azure.resource_ids import contains
-from hsm_pool.errors import InvalidField, PartitionStarting, PermissionDenied, VaultNotFound
+from hsm_pool.errors import InvalidField, PartitionStarting, PermissionDenied, RestoreState, VaultNotFound
 from hsm_pool.partition.core.access import (
     azure_rbac,
     conditions,
@@ -357,6 +358,15 @@ def allows_locally(view: View, access: Access) -> bool:
     return _allowed(view, access.principals, (access.action,), WHOLE_POOL, "", access=access)
 
 
+def granted_action(view: View, access: Access) -> Action:
+    """Return the action by which a request for the whole pool has passed :func:`check`."""
+    for action in (access.action, *access.alternatives):
+        with suppress(RestoreState):
+            if allows_locally(view, replace(access, action=action)):
+                return action
+    return access.action
+
+
 def _check_management(view: View, access: Access, wanted: azure_rbac.Management) -> None:
     if not allows_locally(view, access):
         azure_rbac.check(view, access.principals, access.time_ms, wanted)
@@ -445,7 +455,7 @@ def _allowed(
     If ``access`` is None, the conditions of role assignments are treated as met, and the time of the request
     is ``time_ms``.
     """
-    if any(action not in _WHILE_RESTORING for action in actions):
+    if _WHILE_RESTORING.isdisjoint(actions):
         restore.refuse_while_restoring(view)
     if view.get(REFILL):
         raise PartitionStarting("this region is being filled from the Managed HSM's other region")

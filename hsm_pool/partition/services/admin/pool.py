@@ -14,6 +14,7 @@ from hsm_pool.common.health.fault_cause import FaultCause
 from hsm_pool.common.process.threads import NO_THREAD
 from hsm_pool.errors import Cause, InvalidField, Overloaded
 from hsm_pool.partition.attestation.evidence import client_report_data
+from hsm_pool.partition.backup import protections
 from hsm_pool.partition.ceremony.ceremonies import Ceremonies
 from hsm_pool.partition.core.model import REFILL, CheckpointRecord, checkpoint_name
 from hsm_pool.partition.core.testing import faults
@@ -47,6 +48,7 @@ class ServingStatus:
     unreadable_versions: int
     clock_unconfirmed: bool
     clock_disputed: bool
+    purge_protection: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -234,6 +236,7 @@ class PoolStatus:
             unreadable_versions=replica.unreadable.count(),
             clock_unconfirmed=replica.clock.is_unconfirmed,
             clock_disputed=replica.clock.is_disputed(),
+            purge_protection=protections.has_purge_protection(self._partition.settings, snapshot.state),
         )
 
     def check_health(self) -> HealthReport:

@@ -103,7 +103,14 @@ class Call:
             )
         if not self.vault:
             self._audit_check(action, scope)
-            return Access(principals, action, scope, time_ms=time_ms, primary_only=primary_only)
+            return Access(
+                principals,
+                action,
+                scope,
+                time_ms=time_ms,
+                primary_only=primary_only,
+                alternatives=self.rule.alternatives,
+            )
         action = operations.in_vault(self.rule.method, action)
         scope = vault_scope(self.vault) if scope == WHOLE_POOL else scope
         self._audit_check(action, scope)

@@ -69,7 +69,7 @@ class Rule:
     testing: bool = False
     """Whether this is a test control, which only a pool created with ``--testing`` offers."""
     alternatives: tuple[Action, ...] = ()
-    """The data actions that the pool also accepts, although Azure does not (the rule ``data-action``)."""
+    """The data actions that the pool also accepts. In a vault, Azure does not (the rule ``data-action``)."""
 
     @property
     def traits(self) -> Traits:
@@ -183,7 +183,7 @@ _ROWS: tuple[Rule, ...] = (
         _change("StartBackup", _A.BACKUP_START, "BackupCreate", by_request_id=False),
         _read("ReadBackupPart", _A.BACKUP_START),
         _change("FinishBackup", _A.BACKUP_START, by_request_id=False),
-        _read("CheckRestore", _A.RESTORE_START),
+        replace(_read("CheckRestore", _A.BACKUP_START), alternatives=(_A.RESTORE_START,)),
         _change("StartRestore", _A.RESTORE_START),
         replace(
             _change("StageRestorePart", _A.RESTORE_START, by_request_id=False),

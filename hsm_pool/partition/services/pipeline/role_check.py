@@ -89,7 +89,10 @@ class RoleCheck:
                 accepted = (*vault_actions, *rule.alternatives)
                 roles.check_anywhere(view, caller.principals, actions, call.vault, accepted, wall_time_ms())
             else:
-                roles.check(view, call.access())
+                access = call.access()
+                roles.check(view, access)
+                if access.alternatives:  # the access report suggests roles for the recorded action
+                    return record.checked._replace(actions=(roles.granted_action(view, access).full_name,))
                 return record.checked
             return None
 

@@ -95,7 +95,8 @@ class BackupServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def CheckRestore(self, request, context):
-        """Checks whether a backup can be restored to this pool, without changing anything.
+        """Checks whether a backup can be restored to this pool, without changing anything. It requires the data action
+        that starts either a backup or a restore.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -46,7 +46,9 @@ class BackupServiceStub:
     cannot be restored without its manifest.
     """
     CheckRestore: _grpc.UnaryUnaryMultiCallable[_backup_pb2.CheckRestoreRequest, _backup_pb2.CheckRestoreResponse]
-    """Checks whether a backup can be restored to this pool, without changing anything."""
+    """Checks whether a backup can be restored to this pool, without changing anything. It requires the data action
+    that starts either a backup or a restore.
+    """
     StartRestore: _grpc.UnaryUnaryMultiCallable[_backup_pb2.StartRestoreRequest, _backup_pb2.StartRestoreResponse]
     """Puts the pool in restore mode. No keys are served until the restore ends."""
     StageRestorePart: _grpc.UnaryUnaryMultiCallable[_backup_pb2.StageRestorePartRequest, _backup_pb2.StageRestorePartResponse]
@@ -80,7 +82,9 @@ class BackupServiceAsyncStub(BackupServiceStub):
     cannot be restored without its manifest.
     """
     CheckRestore: _aio.UnaryUnaryMultiCallable[_backup_pb2.CheckRestoreRequest, _backup_pb2.CheckRestoreResponse]  # type: ignore[assignment]
-    """Checks whether a backup can be restored to this pool, without changing anything."""
+    """Checks whether a backup can be restored to this pool, without changing anything. It requires the data action
+    that starts either a backup or a restore.
+    """
     StartRestore: _aio.UnaryUnaryMultiCallable[_backup_pb2.StartRestoreRequest, _backup_pb2.StartRestoreResponse]  # type: ignore[assignment]
     """Puts the pool in restore mode. No keys are served until the restore ends."""
     StageRestorePart: _aio.UnaryUnaryMultiCallable[_backup_pb2.StageRestorePartRequest, _backup_pb2.StageRestorePartResponse]  # type: ignore[assignment]
@@ -135,7 +139,9 @@ class BackupServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _backup_pb2.CheckRestoreRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_backup_pb2.CheckRestoreResponse, _abc.Awaitable[_backup_pb2.CheckRestoreResponse]]:
-        """Checks whether a backup can be restored to this pool, without changing anything."""
+        """Checks whether a backup can be restored to this pool, without changing anything. It requires the data action
+        that starts either a backup or a restore.
+        """
 
     @_abc_1.abstractmethod
     def StartRestore(

@@ -371,6 +371,7 @@ class GetPartitionStatusResponse(_message.Message):
     CLOCK_UNCONFIRMED_FIELD_NUMBER: _builtins.int
     CLOCK_DISPUTED_FIELD_NUMBER: _builtins.int
     AUDIT_UNWRITABLE_FIELD_NUMBER: _builtins.int
+    PURGE_PROTECTION_FIELD_NUMBER: _builtins.int
     pool_id: _builtins.str
     """Pool id, 32 hexadecimal digits."""
     partition_index: _builtins.int
@@ -447,6 +448,10 @@ class GetPartitionStatusResponse(_message.Message):
     """Whether its peers contradict that clock. It then also rejects writes, lists and bearer tokens."""
     audit_unwritable: _builtins.bool
     """Whether audit_failure is a failure to write the log, and not one to have it cosigned."""
+    purge_protection: _builtins.bool
+    """Whether the Managed HSM has purge protection. Unset while the partition lacks the pool's keys, and if it runs
+    release 1.9 or earlier.
+    """
     @_builtins.property
     def strict_rules(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The compatibility rules that this partition enforces."""
@@ -522,19 +527,24 @@ class GetPartitionStatusResponse(_message.Message):
         clock_unconfirmed: _builtins.bool = ...,
         clock_disputed: _builtins.bool = ...,
         audit_unwritable: _builtins.bool = ...,
+        purge_protection: _builtins.bool | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_fault_cause", b"_fault_cause", "_isolated", b"_isolated", "fault_cause", b"fault_cause", "health", b"health", "isolated", b"isolated"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_fault_cause", b"_fault_cause", "_isolated", b"_isolated", "_purge_protection", b"_purge_protection", "fault_cause", b"fault_cause", "health", b"health", "isolated", b"isolated", "purge_protection", b"purge_protection"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_fault_cause", b"_fault_cause", "_isolated", b"_isolated", "accepted_shares", b"accepted_shares", "active_faults", b"active_faults", "applied_sequence", b"applied_sequence", "audit_cosignatures", b"audit_cosignatures", "audit_failure", b"audit_failure", "audit_lost_records", b"audit_lost_records", "audit_notes", b"audit_notes", "audit_records", b"audit_records", "audit_unwritable", b"audit_unwritable", "ceremony_child_hardening", b"ceremony_child_hardening", "clock_disputed", b"clock_disputed", "clock_offset_seconds", b"clock_offset_seconds", "clock_unconfirmed", b"clock_unconfirmed", "fault_cause", b"fault_cause", "fresh", b"fresh", "half_replaced", b"half_replaced", "hardening", b"hardening", "head_digest_prefix", b"head_digest_prefix", "health", b"health", "incarnation", b"incarnation", "isolated", b"isolated", "key_count", b"key_count", "lease_remaining_ms", b"lease_remaining_ms", "lost_disks", b"lost_disks", "outvoted", b"outvoted", "partition_index", b"partition_index", "pool_id", b"pool_id", "recovery_path", b"recovery_path", "required", b"required", "saved_sequence", b"saved_sequence", "sealing", b"sealing", "secret_memory", b"secret_memory", "state", b"state", "state_cause", b"state_cause", "state_reason", b"state_reason", "store_alarm", b"store_alarm", "store_full", b"store_full", "store_version", b"store_version", "strict_rules", b"strict_rules", "testing", b"testing", "unreadable_versions", b"unreadable_versions", "wall_time_ms", b"wall_time_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_fault_cause", b"_fault_cause", "_isolated", b"_isolated", "_purge_protection", b"_purge_protection", "accepted_shares", b"accepted_shares", "active_faults", b"active_faults", "applied_sequence", b"applied_sequence", "audit_cosignatures", b"audit_cosignatures", "audit_failure", b"audit_failure", "audit_lost_records", b"audit_lost_records", "audit_notes", b"audit_notes", "audit_records", b"audit_records", "audit_unwritable", b"audit_unwritable", "ceremony_child_hardening", b"ceremony_child_hardening", "clock_disputed", b"clock_disputed", "clock_offset_seconds", b"clock_offset_seconds", "clock_unconfirmed", b"clock_unconfirmed", "fault_cause", b"fault_cause", "fresh", b"fresh", "half_replaced", b"half_replaced", "hardening", b"hardening", "head_digest_prefix", b"head_digest_prefix", "health", b"health", "incarnation", b"incarnation", "isolated", b"isolated", "key_count", b"key_count", "lease_remaining_ms", b"lease_remaining_ms", "lost_disks", b"lost_disks", "outvoted", b"outvoted", "partition_index", b"partition_index", "pool_id", b"pool_id", "purge_protection", b"purge_protection", "recovery_path", b"recovery_path", "required", b"required", "saved_sequence", b"saved_sequence", "sealing", b"sealing", "secret_memory", b"secret_memory", "state", b"state", "state_cause", b"state_cause", "state_reason", b"state_reason", "store_alarm", b"store_alarm", "store_full", b"store_full", "store_version", b"store_version", "strict_rules", b"strict_rules", "testing", b"testing", "unreadable_versions", b"unreadable_versions", "wall_time_ms", b"wall_time_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__fault_cause: _TypeAlias = _typing.Literal["fault_cause"]  # noqa: Y015
     _WhichOneofArgType__fault_cause: _TypeAlias = _typing.Literal["_fault_cause", b"_fault_cause"]  # noqa: Y015
     _WhichOneofReturnType__isolated: _TypeAlias = _typing.Literal["isolated"]  # noqa: Y015
     _WhichOneofArgType__isolated: _TypeAlias = _typing.Literal["_isolated", b"_isolated"]  # noqa: Y015
+    _WhichOneofReturnType__purge_protection: _TypeAlias = _typing.Literal["purge_protection"]  # noqa: Y015
+    _WhichOneofArgType__purge_protection: _TypeAlias = _typing.Literal["_purge_protection", b"_purge_protection"]  # noqa: Y015
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__fault_cause) -> _WhichOneofReturnType__fault_cause | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__isolated) -> _WhichOneofReturnType__isolated | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__purge_protection) -> _WhichOneofReturnType__purge_protection | None: ...
 
 Global___GetPartitionStatusResponse: _TypeAlias = GetPartitionStatusResponse  # noqa: Y015
 
