@@ -102,6 +102,7 @@ nav:
           - guides/azure/isolation.md
           - guides/azure/company-network.md
           - guides/azure/kubernetes.md
+          - guides/azure/sdks.md
           - guides/languages/java.md
           - guides/languages/dotnet.md
           - guides/languages/go.md

@@ -105,9 +105,9 @@ def test_the_documented_pytest_test_fails_only_if_a_write_is_lost(machine, mutat
 
 def test_the_guides_corrected_app_passes_a_sweep(machine, tmp_path):
     """test_readme.py sweeps the original."""
-    (tmp_path / "app.py").write_text(documented_program("guides/testing/chaos.md", "## A sweep"))
+    (tmp_path / "app.py").write_text(documented_program("guides/testing/sweep.md", "## An example"))
     output = machine.run(*MHSM, "chaos", "--program", "python app.py", "--sweep").stdout
-    guide = section((ROOT / "docs/guides/testing/chaos.md").read_text(), "A sweep")
+    guide = section((ROOT / "docs/guides/testing/sweep.md").read_text(), "An example")
     assert re.search(r"```text\n(.*?)```", guide, re.DOTALL)[1] in output
 
 

@@ -114,7 +114,7 @@ def test_roles_and_settings(url: str) -> None:
 def test_a_program_with_its_own_identity_needs_its_own_role(
     pool: RunningPool, url: str, tmp_path: Path
 ) -> None:
-    """It uses a token for its name as client assertion (clients.md), and is denied without a role."""
+    """It uses a token for its name as client assertion (sdks.md), and is denied without a role."""
     file = tmp_path / "alice.token"
     created = json.loads(
         mhsm(

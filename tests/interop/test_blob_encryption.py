@@ -26,8 +26,8 @@ pytestmark = [
 
 @pytest.mark.full
 def test_blobs_outlive_a_rotation_of_their_key(pool: RunningPool, tmp_path: Path) -> None:
-    """Run the program in clients.md before and after; each blob uses the then-current key version."""
-    program = documented_program("reference/clients.md", "## Encrypted blobs")
+    """Run the program in key-hierarchy.md before and after; each blob uses the then-current key version."""
+    program = documented_program("guides/keys/key-hierarchy.md", "## Encrypted blobs")
     with azurite(tmp_path) as storage, pool.client() as user:
         stored = ContainerClient.from_connection_string(storage.connection, "letters")
         stored.create_container()

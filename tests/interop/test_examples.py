@@ -21,7 +21,7 @@ verifier = CryptographyClient(key, credential)
 print(verifier.verify(SignatureAlgorithm.es256, bytes(32), signed.signature).is_valid)
 """
     assert (
-        run_python(documented_program("reference/clients.md", "## Python") + verify, environment(pool))
+        run_python(documented_program("guides/azure/sdks.md", "## Python") + verify, environment(pool))
         == "True\n"
     )
 

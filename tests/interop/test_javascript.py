@@ -40,4 +40,4 @@ def test_the_documented_javascript_example_creates_a_valid_signature(pool: Runni
     const verifier = new CryptographyClient(key, credential, options);
     console.log((await verifier.verify("ES256", Buffer.alloc(32), signed.result)).result);
     """
-    assert node(documented_program("reference/clients.md", "## JavaScript") + verify, pool) == "true\n"
+    assert node(documented_program("guides/azure/sdks.md", "## JavaScript") + verify, pool) == "true\n"

@@ -333,7 +333,7 @@ def test_the_tour_works_as_printed(engine: Engine, tmp_path: Path) -> None:
 @pytest.mark.timeout(1800)
 def test_the_chaos_recipes_write_their_reports_to_the_host(engine: Engine, tmp_path: Path) -> None:
     shutil.copytree(ROOT / "examples/go", tmp_path, dirs_exist_ok=True)
-    (tmp_path / "app.py").write_text(documented_program("guides/testing/chaos.md", "## A sweep"))
+    (tmp_path / "app.py").write_text(documented_program("guides/testing/sweep.md", "## An example"))
     (tmp_path / "requirements.txt").write_text("azure-identity\nazure-keyvault-keys\n")
     (tmp_path / "seed.yaml").write_text("vaults: {contoso-vault: {}}\n")
     engine.run("chown", "-R", "1234", tmp_path)

@@ -155,7 +155,7 @@ def test_the_hint_appears_if_the_selector_is_dropped(probes, language):
 @pytest.mark.parametrize("language", LANGUAGES[2:])
 def test_the_pools_own_url_works_with_the_options_in_the_manual(pool, probes, language, tmp_path):
     variables = azure_programs.environment(pool)
-    page = (ROOT / "docs/reference/clients.md").read_text()
+    page = (ROOT / "docs/guides/azure/sdks.md").read_text()
     trust = "keytool" + page.partition("\nkeytool")[2].partition("```")[0] if language == "java" else ""
     command = ["sh", "-ec", f'{trust}exec "$@"', "sh", *probes.command(language), "direct"]
     assert "KeyNotFound" in execute(*command, env=variables, cwd=tmp_path).stdout
