@@ -30,12 +30,13 @@ def test_the_page_describes_every_public_method_and_argument(client: type) -> No
     """This inspects the classes, so it also finds a method that the generator does not read."""
     page = (ROOT / "docs/reference/python-methods.md").read_text()
     entries = dict(re.findall(r"^### `(\w+)`\n(.*?)(?=^#|\Z)", page, re.MULTILINE | re.DOTALL))
+    shared = re.findall(r"^- `(\w+)`: \S", page.partition("\n## ")[0], re.MULTILINE)
     methods = {name: method for name, method in inspect.getmembers(client, callable) if name[0] != "_"}
     for name, method in {"Pool": client, **methods}.items():
         assert name in entries
         parameters = [item for item in inspect.signature(method).parameters.values() if item.name != "self"]
         described = re.findall(r"^- `(\w+)`: \S", entries[name], re.MULTILINE)
-        assert described == [item.name for item in parameters], name
+        assert described == [item.name for item in parameters if item.name not in shared], name
         assert name == "connect" or all(item.kind is not item.VAR_KEYWORD for item in parameters), name
 
 
