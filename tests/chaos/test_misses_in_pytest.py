@@ -29,14 +29,14 @@ def test_without_retries(signer, managed_hsm_chaos):
     with pytest.raises(ServiceResponseError), managed_hsm_chaos.hold("pause-partition", "last-used"):
         sign(signer, 1)
 
+def test_not_entered(managed_hsm_chaos):
+    managed_hsm_chaos.hold("kill-partition")
+
 def test_elsewhere(signer, managed_hsm_chaos, mhsm_calls):
     sign(signer, 5)
     used = mhsm_calls.find("KeySign")[-1].record["properties"]["partition"]
     with managed_hsm_chaos.hold("pause-partition", (used + 1) % 3):
         sign(signer, 5)
-
-def test_not_entered(managed_hsm_chaos):
-    managed_hsm_chaos.hold("kill-partition")
 """
 
 
@@ -61,8 +61,8 @@ def check_summary(output):
     notes = [line for line in output.splitlines() if line.startswith("mhsm: test_user.py")]
     assert len(notes) == 3, output
     assert "paused_partition: chaos: KeySign signer met pause-partition at partition" in notes[0]
-    assert "test_elsewhere: chaos: possibly missed: the clients were using partition" in notes[1]
-    assert "test_not_entered: chaos: missed" in notes[2]
+    assert "test_not_entered: chaos: missed" in notes[1]
+    assert "test_elsewhere: chaos: possibly missed: the clients were using partition" in notes[2]
 
 
 def test_only_a_certain_miss_fails_and_the_failed_run_leaves_only_its_logs(machine, tmp_path):
