@@ -14,7 +14,7 @@ RUN pip install --no-cache-dir --only-binary :all: --no-deps --require-hashes -r
 COPY . /src
 # The controller has symbolic links to these modules, which Git on Windows checks out as text files.
 RUN cd /src/hsm_pool/partition/sandbox \
-    && cp --remove-destination landlock.py system_calls.py ../firmware/canary.py /src/fabric_controller/ \
+    && cp --remove-destination landlock.py system_calls.py ../firmware/canary.py ../../client/command_lines.py /src/fabric_controller/ \
     && pip install --no-cache-dir --no-deps --no-build-isolation /src \
     && pip check \
     && rm -rf /src

@@ -7,7 +7,6 @@ import functools
 import json
 import os
 import platform
-import shlex
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -15,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 import click
 
+from fabric_controller.command_lines import for_pool, with_option
 from fabric_controller.own_files import open_own_file
 
 if TYPE_CHECKING:
@@ -65,15 +65,15 @@ def suggest(lines: str) -> None:
         echo(f"{'next' if line.startswith('mhsm') else 'hint'}: {line}", err=True)
 
 
-def _add_pool_option(lines: str) -> list[str]:
+def _add_pool_option(text: str) -> list[str]:
     context = click.get_current_context(silent=True)
-    given = context.meta.get(_POOL_OPTION_KEY, "") if context else ""
-
-    def accepts_option(line: str) -> bool:
-        return line.startswith("mhsm-fabric ") or (line.startswith("mhsm ") and "--data-dir" in given)
-
+    settings_file, data_directory = (context.meta if context else {}).get(_POOL_OPTION_KEY, (None, None))
     return [
-        f"{x}{given}" if accepts_option(x) and "--data-dir" not in x else x for x in lines.split("\n") if x
+        with_option(line, "--settings", settings_file)
+        if settings_file and line.startswith("mhsm-fabric ")
+        else for_pool(line, data_directory)
+        for line in text.split("\n")
+        if line
     ]
 
 
@@ -216,9 +216,7 @@ def with_settings(command: Callable[..., None]) -> Callable[..., None]:
     ) -> None:
         if platform.system() != "Linux":
             fail("this command needs Linux", "")
-        for option, path in (("--settings", settings_file), ("--data-dir", data_directory)):
-            if path is not None:
-                click.get_current_context().meta[_POOL_OPTION_KEY] = f" {option} {shlex.quote(str(path))}"
+        click.get_current_context().meta[_POOL_OPTION_KEY] = (settings_file, data_directory)
         settings = _load_settings(settings_file, data_directory)
         _reject_copy(settings)
         command(settings, *arguments, **options)

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from fabric_controller.command_lines import command
 from fabric_controller.console import (
     EXIT_UNREACHABLE,
     check_partition,
@@ -52,20 +53,21 @@ def _send(settings: FabricSettings, client: EnclaveClient, verb: Verb, partition
                     definite=False,
                 )
             text = f"partition {partition} refused the {name} ({error.code})"
-            fail(text, f"mhsm-fabric status{_failure_hints(verb, partition)}", reason=error.code)
+            fail(text, "mhsm-fabric status" + _failure_hints(verb, partition), reason=error.code)
 
 
 def _failure_hints(verb: Verb, partition: int) -> str:
     """Return advice to append to the error of a failed drain or resume command, or "" for other commands."""
     if verb is Verb.DRAIN:
-        return (
-            f"\nif the drain took effect, the partition stays drained until you resume it"
-            f"\nmhsm-fabric resume {partition}"
+        return command(
+            "\nif the drain took effect, the partition stays drained until you resume it\n"
+            "mhsm-fabric resume {}",
+            partition,
         )
     if verb is Verb.RESUME:
-        return (
-            f"\nif it keeps failing, another controller may have begun to replace it: "
-            f"mhsm-fabric replace {partition}"
+        return command(
+            "\nif it keeps failing, another controller may have begun to replace it\nmhsm-fabric replace {}",
+            partition,
         )
     return ""
 
@@ -102,7 +104,7 @@ def drain(settings: FabricSettings, *, partition: int, dry_run: bool, as_json: b
         f"partition {partition}: {state.value}",
         {"partition": partition, "state": state.value},
         as_json=as_json,
-        suggestion=f"mhsm-fabric resume {partition}",
+        suggestion=command("mhsm-fabric resume {}", partition),
     )
 
 
@@ -129,7 +131,10 @@ def resume(settings: FabricSettings, *, partition: int | None, dry_run: bool, as
         blocker = resume_blocker(view, work)
         if blocker:
             partly_replaced = half_replaced(view, work)
-            fail(blocker, f"mhsm-fabric replace {partition}" if partly_replaced else "mhsm-fabric status")
+            fail(
+                blocker,
+                command("mhsm-fabric replace {}", partition) if partly_replaced else "mhsm-fabric status",
+            )
         if dry_run:
             state_name = view.state_name
             text = f"partition {partition} is {view.description} and would be resumed"

@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from fabric_controller import canary, repair_rule
+from fabric_controller.command_lines import command
 from fabric_controller.forecast import format_command
 from fabric_controller.observe import Condition, FirmwareFailure, PartitionView, PoolSnapshot, State
 from fabric_controller.planner import (
@@ -245,9 +246,9 @@ def _recovery_hints_of(snapshot: PoolSnapshot, work: Work, view: PartitionView) 
     others_suffice = not capacity_blocker(snapshot, view.index)
     if half_replaced(view, work):
         yield f"the replacement of partition {view.index} is incomplete"
-        yield f"mhsm-fabric replace {view.index}"
+        yield command("mhsm-fabric replace {}", view.index)
     elif view.state_name == State.DRAINED:
-        yield f"mhsm-fabric resume {view.index}"
+        yield command("mhsm-fabric resume {}", view.index)
     elif hints := _fault_hints(snapshot, view):
         yield from hints
     elif view.state_name == State.QUARANTINED:
@@ -285,7 +286,7 @@ def halt_hints(snapshot: PoolSnapshot, work: Work) -> list[str]:
         lines.append(mixed_firmware(snapshot))
         if image := blocking_failure(work.goal, snapshot, work):
             if image.failure == FirmwareFailure.CRASHED:
-                retry = f"mhsm-fabric patch {image.version} --partition {image.partition}"
+                retry = command("mhsm-fabric patch {} --partition {}", image.version, image.partition)
                 lines += ["if the crash had another cause, try that partition again", retry]
             return [*filter(None, lines), *canary.PATCH.steps, "mhsm-fabric halt --abandon"]
         status = snapshot.view(current).status
@@ -333,7 +334,10 @@ def suggestions(snapshot: PoolSnapshot, work: Work) -> list[str]:
     mixture = mixed_firmware(snapshot)
     if mixture and snapshot.serving_count >= SERVING_MIN:
         newest = max(view.status.firmware_version for view in snapshot.partitions if view.status)
-        lines += [f"{mixture}: patch to the newest, or to a higher one", f"mhsm-fabric patch {newest}"]
+        lines += [
+            f"{mixture}: patch to the newest, or to a higher one",
+            command("mhsm-fabric patch {}", newest),
+        ]
         if canary_rollback(snapshot):
             lines += ["or return the patched partition to the firmware of the others", "mhsm-fabric rollback"]
     for view in snapshot.partitions:

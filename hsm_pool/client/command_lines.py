@@ -1,4 +1,4 @@
-r"""Builds every command that the product prints, so that it works when it is pasted into a shell.
+"""Builds every command that the product prints, so that it works when it is pasted into a shell.
 
 A command is always one line of printable characters. A word in bare capitals, such as ``FILE``, is a
 placeholder that the user must replace. A real value that looks like one is printed in quotes.
@@ -13,13 +13,13 @@ import shlex
 from collections.abc import Iterable
 from typing import Final
 
-_PLACEHOLDER: Final = re.compile(r"(?<![^/])[A-Z][A-Z_]{3,}[0-9]*(?![^/])")
-"""At least four characters, which excludes RSA and AES. It can be a part of a path, as in client/NAME."""
+_PLACEHOLDER: Final = re.compile(r"(?<![^/])(?!RSA-)[A-Z][A-Z_-]{3,}[0-9]*(?![^/.])")
+"""Four or more capitals, except RSA's algorithms. It can be part of a path: client/NAME, OFFICER.key."""
 _SHELL_WORD: Final = re.compile(r"""(?:'[^']*'|"[^"]*"|\S)+""")
 _ESCAPES: Final = {"\n": r"\n", "\t": r"\t", "\\": r"\\", "'": r"\x27"}
 _WITHOUT_DATA_DIRECTORY: Final = re.compile(
-    r"mhsm (setup|demo|help|proto|officers|rehearse|pytest-server|pools|machines|openapi|ceremony list"
-    r"|security-domain (plan|check-share)|firmware (new-repository|build)|payment component create)( |$)"
+    r"mhsm (setup|demo|help|proto|officers|rehearse|pytest-server|pools|machines|openapi|run --temporary"
+    r"|ceremony list|security-domain (plan|check-share)|firmware (new-repository|build)|payment component)\b"
 )
 """A test compares this with the parser, which most packages cannot import."""
 
@@ -37,8 +37,15 @@ class Operand(str):
 
 
 def command(template: str, *values: object) -> str:
-    """Return a command line, such as ``command("mhsm key show {}", name)``. See :func:`words`."""
-    return join(words(template, *values))
+    """Return a command line, as in ``command("mhsm key show {}", name)``. See :func:`words`.
+
+    A template can have several lines. One without ``{}`` stays as it is, so it can be a hint.
+    """
+    first, separator, rest = template.partition("\n")
+    if not separator:
+        return join(words(first, *values)) if values or "{}" in first else first
+    count = first.count("{}")
+    return command(first, *values[:count]) + "\n" + command(rest, *values[count:])
 
 
 def words(template: str, *values: object) -> tuple[str, ...]:

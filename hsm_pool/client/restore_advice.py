@@ -12,7 +12,9 @@ from pathlib import Path
 from typing import Final
 
 from hsm_pool import limits
-from hsm_pool.client.connection import Connection, default_data_directory
+from hsm_pool.client.command_lines import Placeholder, command, for_pool, join
+from hsm_pool.client.connection import Connection
+from hsm_pool.client.user_directories import unless_selected
 from hsm_pool.common import durations
 from hsm_pool.common.azure.strictness import Strictness
 from hsm_pool.data_directory.cloud_settings import DEFAULT_NAME
@@ -144,7 +146,7 @@ def new_pool_steps(review: RestoreReview, connection: Connection) -> list[str]:
         words = ["machines", "create", *_repeated("--address", hosts), "--output-dir", unused]
     else:
         words = ["up", "--data-dir", unused, *_one_machine_options(backup, connection)]
-    steps = [shlex.join(["mhsm", *words, *_creation_options(backup)])]
+    steps = [join(["mhsm", *words, *_creation_options(backup)])]
     if backup.token_issuer != _DEVELOPMENT:
         steps.append(f"replace ISSUER-FILE with the file that describes {backup.token_issuer.issuer}")
     if backup.attestation_authorities:
@@ -161,7 +163,7 @@ def _creation_options(backup: Protections) -> list[str]:
         "--purge-protection": backup.purge_protection,
         "--testing": backup.testing,
     }
-    issuer = _token_issuer(backup) if backup.token_issuer == _DEVELOPMENT else "ISSUER-FILE"
+    issuer = _token_issuer(backup) if backup.token_issuer == _DEVELOPMENT else Placeholder("ISSUER-FILE")
     values = {
         "--recoverable-days": (backup.recoverable_days, limits.RECOVERABLE_DAYS_MAX),
         "--keys-max": (backup.key_limits.keys_max, limits.KEYS_MAX),
@@ -171,7 +173,7 @@ def _creation_options(backup: Protections) -> list[str]:
     }
     words = [option for option, is_set in flags.items() if is_set]
     for option, (value, default) in values.items():
-        words += [option, str(value)] if value != default else []
+        words += [option, value if isinstance(value, str) else str(value)] if value != default else []
     words += _repeated("--administrator", backup.initial_administrators)
     return [*words, *_repeated("--strict-except", backup.strict_mode.relaxed_rules)]
 
@@ -220,7 +222,7 @@ class _Remedies:
             case "quorum" | "officers":
                 return self._officers(is_blocking=name in self.review.blocking)
             case "attestation_authorities":
-                return self._restart("--attestation-authority", "FILE")
+                return self._restart("--attestation-authority", Placeholder("FILE"))
             case "external_key_manager":
                 return self._restart("--external-key-manager", backup.external_key_manager or "none")
             case "stops_on_audit_failure":
@@ -228,7 +230,7 @@ class _Remedies:
             case "purge_protection" if self.review.hsm_name and not self.connection.gateway:
                 return self._az("keyvault", "update-hsm", *hsm, "--enable-purge-protection", "true")
             case "purge_protection":
-                return self._on_machines(f"mhsm up --purge-protection{self._machine_directory}")
+                return self._on_machines(for_pool("mhsm up --purge-protection", self._machine_directory))
             case "strict_mode":
                 return self._restart(
                     *Strictness(exceptions=tuple(backup.strict_mode.relaxed_rules)).arguments()
@@ -237,7 +239,7 @@ class _Remedies:
                 return self._restart(*self._payment_options())
             case "clock_offset_ms":
                 missing = durations.format_ms(backup.clock_offset_ms - self.review.pool.clock_offset_ms)
-                return _run(f"mhsm clock advance {missing}{self._directory}")
+                return _run(for_pool(command("mhsm clock advance {}", missing), self._directory))
             case "security_version":
                 return "to correct it, patch the pool to an image with that version (mhsm help firmware)"
             case "key_management_through_arm":
@@ -252,7 +254,7 @@ class _Remedies:
         if not self.review.hsm_name:
             return _NEEDS_CLOUD
         if assignment.name == LANDING_ZONE_ASSIGNMENT:
-            return _run(f"mhsm up --azure-policy landing-zone{self._cloud_directory}")
+            return _run(for_pool("mhsm up --azure-policy landing-zone", self._cloud_directory))
         subscription = f"/subscriptions/{self.review.subscription_id}"
         if stored := assignment.stored_command.replace("/subscriptions/SUBSCRIPTION-ID", subscription):
             return self._az(*shlex.split(stored.removeprefix("mhsm run -- az ")))
@@ -262,15 +264,16 @@ class _Remedies:
         if assignment.excluded_scopes:
             words += ["--not-scopes", *(subscription + scope for scope in assignment.excluded_scopes)]
         if not assignment.definition:
-            return self._az(*words, "--policy-set-definition", "INITIATIVE")
+            return self._az(*words, "--policy-set-definition", Placeholder("INITIATIVE"))
         parameters = {name: {"value": value} for name, value in json.loads(assignment.parameters).items()}
         return self._az(*words, "--policy", assignment.definition, "--params", json.dumps(parameters))
 
     def _officers(self, *, is_blocking: bool) -> str:
-        rotation = (
-            f"mhsm security-domain rotate-shares --required {self.review.backup.quorum} --output change.json "
-            f"--officer CERTIFICATES{self._directory}"
+        rotation = command(
+            "mhsm security-domain rotate-shares --required {} --output change.json --officer CERTIFICATES",
+            self.review.backup.quorum,
         )
+        rotation = for_pool(rotation, self._directory)
         if is_blocking:
             return f"this pool has another security-domain file than the backup's; {_run(rotation)}"
         return (
@@ -294,36 +297,31 @@ class _Remedies:
         return self._restart("--accept-loss", file)
 
     @property
-    def _directory(self) -> str:
-        """The --data-dir option, unless a command without it selects this pool."""
-        directory = self.connection.data_directory
-        selected = os.environ.get("MHSM_DATA_DIR") or default_data_directory()
-        if not directory or Path(directory).resolve() == Path(selected).resolve():
-            return ""
-        return f" --data-dir {shlex.quote(directory)}"
+    def _directory(self) -> Path | None:
+        return unless_selected(self.connection.data_directory) if self.connection.data_directory else None
 
     @property
-    def _machine_directory(self) -> str:
-        return " --data-dir DIRECTORY" if self.is_on_machines else self._directory
+    def _machine_directory(self) -> Path | str | None:
+        return Placeholder("DIRECTORY") if self.is_on_machines else self._directory
 
     @property
-    def _cloud_directory(self) -> str:
+    def _cloud_directory(self) -> Path | None:
         """An additional Managed HSM's connection does not name the pool that runs the cloud."""
-        return self._directory if self.connection.gateway else ""
+        return self._directory if self.connection.gateway else None
 
-    def _on_machines(self, command: str) -> str:
-        return f"to correct it, run on each machine: {command}" if self.is_on_machines else _run(command)
+    def _on_machines(self, line: str) -> str:
+        return f"to correct it, run on each machine: {line}" if self.is_on_machines else _run(line)
 
     def _restart(self, *options: str) -> str:
-        directory = self._machine_directory
-        return self._on_machines(f"mhsm down{directory} && {shlex.join(['mhsm', 'up', *options])}{directory}")
+        lines = ("mhsm down", command("mhsm up {}", options))
+        return self._on_machines(" && ".join(for_pool(line, self._machine_directory) for line in lines))
 
     def _az(self, *words: str) -> str:
-        return _run(f"mhsm run{self._cloud_directory} -- az {shlex.join(words)}")
+        return _run(for_pool(command("mhsm run -- az {}", words), self._cloud_directory))
 
 
-def _run(command: str) -> str:
-    return f"to correct it, run: {command}"
+def _run(line: str) -> str:
+    return f"to correct it, run: {line}"
 
 
 def _network_acls(rules: Protections.NetworkRules) -> str:

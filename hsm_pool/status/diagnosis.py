@@ -15,10 +15,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
+from hsm_pool.client.command_lines import words
 from hsm_pool.common.network.probes import ConnectionFault
 from hsm_pool.status import decisions
 from hsm_pool.status.checks import auto_heal, content, disks, histories, holds, nodes, partitions, regions
-from hsm_pool.status.findings import Code, Effect, Finding, Manual, Step, steps_of, words
+from hsm_pool.status.findings import Code, Effect, Finding, Manual, Step, steps_of
 from hsm_pool.status.observations import Observations
 
 _CHECKS: Final = (

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterable
 from dataclasses import KW_ONLY, dataclass
 from enum import StrEnum
 from typing import Final
+
+from hsm_pool.client.command_lines import join
 
 
 class Code(StrEnum):
@@ -92,7 +93,7 @@ class Manual(StrEnum):
 @dataclass(frozen=True, slots=True)
 class Step:
     command: tuple[str, ...] = ()
-    """The arguments, without the data directory that ``machine`` implies. Capitals are placeholders."""
+    """The arguments, without the data directory that ``machine`` implies. See command_lines.words."""
     text: str = ""
     machine: int | None = None
     """Which of three machines must run the command, with its own data directory; None for the operator's."""
@@ -114,11 +115,6 @@ class Finding:
     """Empty if another finding must be fixed first. Later steps follow the first one, or are alternatives."""
 
 
-def words(command: str) -> tuple[str, ...]:
-    """Split a command that contains no path or name from a user."""
-    return tuple(command.split())
-
-
 def steps_of(findings: Iterable[Finding]) -> list[Step]:
     """Return all steps in order. A procedure is omitted only if all of it repeats an earlier one."""
     return [step for steps in dict.fromkeys(finding.steps for finding in findings) for step in steps]
@@ -131,4 +127,4 @@ def effects_of(findings: Iterable[Finding]) -> list[str]:
 
 def as_text(steps: Iterable[Step]) -> str:
     """Return each step's text and command on their own lines, without regard to its machine."""
-    return "\n".join(line for step in steps for line in (step.text, shlex.join(step.command)) if line)
+    return "\n".join(line for step in steps for line in (step.text, join(step.command)) if line)

@@ -5,7 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from hsm_pool.status.findings import Manual, Step, words
+from hsm_pool.client.command_lines import words
+from hsm_pool.status.findings import Manual, Step
 
 BACK_UP: Final = Step(words("mhsm backup create --output DIRECTORY"), manual=Manual.FILES)
 RECOVER: Final = Step(
@@ -41,7 +42,7 @@ POLL: Final = Step(
 NEW_BACKUP_KEY: Final = (
     Step(
         words(
-            "mhsm security-domain new-generation --required N --output generation.json "
+            "mhsm security-domain new-generation --required QUORUM --output generation.json "
             "--officer CERTIFICATE..."
         ),
         manual=Manual.OFFICERS,

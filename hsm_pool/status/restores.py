@@ -5,9 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 from hsm_pool.client.builders import backup_calls
+from hsm_pool.client.command_lines import Placeholder, words
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError
-from hsm_pool.status.findings import Manual, Step, words
+from hsm_pool.status.findings import Manual, Step
 from mhsm.backup.v1 import backup_pb2
 
 _FINISHED = {backup_pb2.RESTORE_PHASE_DONE, backup_pb2.RESTORE_PHASE_CANCELLED}
@@ -43,14 +44,14 @@ def status_line(state: backup_pb2.Restore) -> str:
     return f"a restore is in progress ({progress}): no key is served until it is over"
 
 
-def steps(state: backup_pb2.Restore, location: str = "BACKUP", *options: str) -> tuple[Step, ...]:
+def steps(state: backup_pb2.Restore, location: str = "", *options: str) -> tuple[Step, ...]:
     """Suggest resuming or canceling an uncommitted restore. A committed one finishes by itself."""
     if state.phase != backup_pb2.RESTORE_PHASE_STAGING:
         return (Step(words("mhsm backup status"), manual=Manual.WAIT),)
     # Nothing is replaced before the commit, so a cancellation keeps the pool's keys.
     # Only a person knows whether a client is still uploading the parts.
     cancel = words("mhsm backup cancel")
-    resume = ("mhsm", "backup", "restore", "--from", location, *options)
+    resume = words("mhsm backup restore --from {} {}", location or Placeholder("BACKUP"), options)
     return (
         Step(cancel, "if the restore was interrupted, to keep the pool's keys:", manual=Manual.REVIEW),
         Step(resume, "to replace them:", manual=Manual.REVIEW, discards_data=True),

@@ -11,7 +11,7 @@ from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.lazy import LazyGroup
 from hsm_pool.cli.common.options import directory_options
 from hsm_pool.cli.common.output import report
-from hsm_pool.cli.common.suggestions import quote
+from hsm_pool.client.command_lines import command
 from hsm_pool.common import timestamps
 from hsm_pool.data_directory.development_client import PRINCIPAL_NAME
 from hsm_pool.data_directory.pool_files import pool_settings
@@ -48,7 +48,9 @@ def create(name: str, data_dir: Path, as_json: bool) -> None:
         },
         as_json=as_json,
         text=f"created client/{name}: {certificate_file}",
-        next_steps=f'mhsm role assignment create --role "Crypto User" --assignee client/{quote(name)}',
+        next_steps=command(
+            "mhsm role assignment create --role {} --assignee {}", "Crypto User", f"client/{name}"
+        ),
     )
 
 

@@ -13,8 +13,8 @@ from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.lazy import LazyGroup
 from hsm_pool.cli.common.options import CommonOptions, as_administrator, request_id_option
 from hsm_pool.cli.common.plain_table import align
-from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.client import principal_names
+from hsm_pool.client.command_lines import command
 from hsm_pool.client.connection import Connection
 from hsm_pool.client.pool import Pool
 from hsm_pool.common import durations
@@ -136,8 +136,8 @@ def create_definition(
             role_definition_id=role_definition_id,
             request_id=request_id,
         )
-    next_steps = (
-        f"mhsm role assignment create --role {quote(created.role_definition_id)} --assignee client/NAME"
+    next_steps = command(
+        "mhsm role assignment create --role {} --assignee client/NAME", created.role_definition_id
     )
     _report_definition(
         created, common, f"created {created.role_name} ({created.role_definition_id})", next_steps
@@ -239,7 +239,7 @@ def show_assignment(name: str, scope: str, common: CommonOptions) -> None:
     with common.connect() as pool:
         assignment = pool.get_role_assignment(name, scope)
         names = _read_role_names(pool)
-    next_steps = f"mhsm role definition show {quote(assignment.role_definition_id)}"
+    next_steps = command("mhsm role definition show {}", assignment.role_definition_id)
     _report_assignment(assignment, names, common, "has", next_steps)
 
 
@@ -284,7 +284,7 @@ def _resolve_principal(connection: Connection, assignee: str) -> str:
     if Path(connection.data_directory, "clients", f"{assignee}.crt").is_file():
         fail(
             f"--assignee {assignee} is ambiguous: a client certificate also has this name",
-            f"for the certificate, use client/{assignee}\nfor mhsm run --as {assignee}, use {object_id}",
+            f"for the certificate, use client/{assignee}\nfor a token, as in mhsm run --as, use {object_id}",
         )
     return object_id
 
@@ -332,7 +332,7 @@ def _read_role_names(pool: Pool) -> dict[str, str]:
 
 
 def _list_command(scope: str) -> str:
-    return f"mhsm role assignment list --scope {quote(scope)}"
+    return command("mhsm role assignment list --scope {}", scope)
 
 
 def _report_definition(

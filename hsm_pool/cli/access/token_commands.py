@@ -11,7 +11,7 @@ from hsm_pool.cli.common.exit_codes import UNREACHABLE, fail
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.options import NEW_FILE, directory_options
 from hsm_pool.cli.common.output import report
-from hsm_pool.cli.common.suggestions import quote
+from hsm_pool.client.command_lines import command
 from hsm_pool.client.connection import Connection, load_connection
 from hsm_pool.client.tokens import AdministratorDenied, NoIssuer, development_token
 from hsm_pool.errors import MHSMError
@@ -38,7 +38,7 @@ def token(name: str, groups: tuple[str, ...], output: Path, data_dir: Path, as_j
     assignee = issued["groups"][-1] if issued["groups"] else issued["oid"]
     next_steps = ""
     if not as_json and not _has_role(connection, [issued["oid"], *issued["groups"]]):
-        next_steps = f'mhsm role assignment create --role "Crypto User" --assignee {quote(assignee)}'
+        next_steps = command("mhsm role assignment create --role {} --assignee {}", "Crypto User", assignee)
     report(
         {
             "principal_id": issued["oid"],

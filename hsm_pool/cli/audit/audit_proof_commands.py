@@ -25,10 +25,10 @@ from hsm_pool.cli.common.options import (
     directory_options,
     partition_option,
 )
-from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.client import audit_calls
 from hsm_pool.client.audit_records import damage_message
+from hsm_pool.client.command_lines import command
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.audit.audit_record import AuditRecord
 from hsm_pool.limits import PARTITIONS
@@ -83,14 +83,14 @@ def prove(
         else:
             proof = _prove_consistency(pool, partition, old_checkpoint)
     document = _verify_proof(
-        proof, root, f"mhsm audit verify --anchor {quote(old_checkpoint)}" if old_checkpoint else ""
+        proof, root, command("mhsm audit verify --anchor {}", old_checkpoint) if old_checkpoint else ""
     )
     write_new(output, proof.render())
-    option = f" --old-checkpoint {quote(old_checkpoint)}" if old_checkpoint else ""
+    verify = command("mhsm audit verify-proof {} --old-checkpoint {}", output, old_checkpoint)
     common.report(
         {"output": str(output), **document},
         text=f"{output}: {_describe(document)}",
-        next_steps=f"mhsm audit verify-proof {quote(output)}{option}\n"
+        next_steps=f"{verify}\n"
         "on another machine, add --owner-root with a copy of the root certificate saved at pool creation",
     )
 
@@ -155,12 +155,12 @@ def _prove_consistency(pool: Pool, partition: int, saved: Path) -> Proof:
         fail(
             f"{saved} holds no checkpoint of partition {partition}'s current log",
             "it belongs to another pool or partition, or to a lost log\n"
-            f"mhsm audit verify --anchor {quote(saved)}",
+            + command("mhsm audit verify --anchor {}", saved),
         )
     if old.size > newest.size:
         _refuse(
             f"the log was truncated: it has {newest.size} records, but {saved} covers {old.size}",
-            f"mhsm audit verify --anchor {quote(saved)}",
+            command("mhsm audit verify --anchor {}", saved),
         )
     note, signers = _await_cosigned(pool, partition, old.size)
     path = pool.call(audit_calls.get_consistency_proof(old.size, note.checkpoint.size), partition).proof

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import shlex
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -29,11 +28,12 @@ from hsm_pool.cli.common.output import format_count
 from hsm_pool.cli.common.progress import progress_bars
 from hsm_pool.cli.common.prompts import confirmed
 from hsm_pool.cli.common.runner import failure_of
-from hsm_pool.cli.common.suggestions import command_line_with, quote
+from hsm_pool.cli.common.suggestions import command_line_with
 from hsm_pool.cli.common.terminal import echo, warn
 from hsm_pool.cli.keys.key_output import resource
 from hsm_pool.client import backups, restore_advice
 from hsm_pool.client.builders import backup_calls
+from hsm_pool.client.command_lines import command
 from hsm_pool.client.connection import Connection, NoConnection
 from hsm_pool.client.locations import local_path, open_location
 from hsm_pool.client.pool import Pool
@@ -112,7 +112,7 @@ def create(output: str, partition: int | None, common: CommonOptions) -> None:
             fail(error.message, "mhsm backup create --help")
         except KeyboardInterrupt:
             text = f"interrupted: the backup in {output} is not complete; retry within ten minutes to resume"
-            fail(text, f"mhsm backup create --output {quote(output)}", INTERRUPTED)
+            fail(text, command("mhsm backup create --output {}", output), INTERRUPTED)
         lost_access.save_names(pool.connection, location)
     common.report(
         {
@@ -125,7 +125,7 @@ def create(output: str, partition: int | None, common: CommonOptions) -> None:
             "unreadable_versions": backup.unreadable_versions,
         },
         text=f"{format_count(backup.keys, 'object')} in {output} ({backup.bytes_written:,} bytes)",
-        next_steps="" if backup.warning else f"mhsm backup check --from {quote(output)}",
+        next_steps="" if backup.warning else command("mhsm backup check --from {}", output),
     )
     if backup.warning:
         hint = "keep this backup and your earlier ones; during a patch, another --partition may read them"
@@ -215,7 +215,9 @@ def _check_in_pool(
     is_weaker = bool(counts.review.blocking) and not accept_exceptions
     exceptions = _warn_of_exceptions(counts)
     # A drill ends here, so suggest the command that destroys nothing.
-    command = "restore-key NAME" if counts.keys_replaced else "restore" + f" {_ACCEPT}" * accept_exceptions
+    restore = command("mhsm backup restore --accept-exceptions {} --from {}", accept_exceptions, location)
+    if counts.keys_replaced:
+        restore = command("mhsm backup restore-key NAME --from {}", location)
     condition = " once the exceptions are corrected or accepted" if is_weaker else ""
     common.report(
         {
@@ -229,20 +231,20 @@ def _check_in_pool(
         },
         text=f"{format_count(counts.keys, 'object')} can be restored{condition}; "
         f"a full restore destroys the {counts.keys_replaced} here; {_taken(manifest)}",
-        next_steps="" if is_weaker or is_superseded else f"mhsm backup {command} --from {quote(location)}",
+        next_steps="" if is_weaker or is_superseded else restore,
     )
     if domain_file and is_superseded:
         recovery_check.fail_as_superseded(domain_file)
     if is_weaker:
-        _fail_as_weaker(counts.review, pool.connection, f"mhsm backup check --from {quote(location)}")
+        _fail_as_weaker(counts.review, pool.connection, command("mhsm backup check --from {}", location))
     _fail_if_unreadable(unreadable)
 
 
-def _fail_as_weaker(review: backup_pb2.RestoreReview, connection: Connection, command: str) -> NoReturn:
+def _fail_as_weaker(review: backup_pb2.RestoreReview, connection: Connection, again: str) -> NoReturn:
     steps = restore_advice.new_pool_steps(review, connection) or ["correct the exceptions, and try again"]
     fail(
         "this pool is weaker than the backup's, so it rejects a full restore",
-        "\n".join([*steps, "or, to do without those protections:", f"{command} {_ACCEPT}"]),
+        "\n".join([*steps, "or, to do without those protections:", f"{again} {_ACCEPT}"]),
         reason=BackupRefused.reason,
     )
 
@@ -290,8 +292,8 @@ def restore(location: str, yes: bool, accept_exceptions: bool, common: CommonOpt
         echo(f"{_taken(manifest)}; it lacks any later change, even a revocation", err=True)
         exceptions = _warn_of_exceptions(counts)
         if counts.review.blocking and not accept_exceptions:
-            command = shlex.join(["mhsm", "backup", "restore", "--from", location, *["--yes"] * yes])
-            _fail_as_weaker(counts.review, pool.connection, command)
+            again = command("mhsm backup restore --from {} --yes {}", location, yes)
+            _fail_as_weaker(counts.review, pool.connection, again)
         if unreadable := backups.restore_warning(source):
             warn(unreadable)
         source_pool_id = _manifest_summary(manifest)["source_pool_id"]
@@ -305,7 +307,7 @@ def restore(location: str, yes: bool, accept_exceptions: bool, common: CommonOpt
         replaced = format_count(counts.keys_replaced, "object")
         prompt = f"destroy the {replaced} of this pool and restore {counts.keys}?"
         options = [_ACCEPT] * accept_exceptions
-        again = shlex.join(["mhsm", "backup", "restore", "--from", location, *options, "--yes"])
+        again = command("mhsm backup restore --from {} {} --yes", location, options)
         if not yes and not confirmed(prompt, again):
             fail("nothing was done")
         with interruptible(), progress_bars(as_json=common.as_json) as progress:
@@ -354,7 +356,7 @@ def restore_key(name: str, location: str, request_id: str, common: CommonOptions
     common.report(
         {"name": restored.name},
         text=f"restored {restored.name}",
-        next_steps=f"mhsm key versions {quote(name)}",
+        next_steps=command("mhsm key versions {}", name),
     )
     if is_unusable:
         raise Failure(warning, "mhsm help backup", reason=VersionUnreadable.reason, definite=False)

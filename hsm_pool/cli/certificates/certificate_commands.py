@@ -25,9 +25,9 @@ from hsm_pool.cli.common.attribute_options import tag_option
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.lazy import Deferred, LazyGroup, Sections
 from hsm_pool.cli.common.options import CommonOptions, request_id_option
-from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.vaults.object_commands import ClientMethods, ObjectType, add_object_commands
 from hsm_pool.cli.vaults.vault_objects import document, in_vault, version_option
+from hsm_pool.client.command_lines import command
 from hsm_pool.errors import InvalidField
 
 _SECTIONS: Sections = {
@@ -113,10 +113,10 @@ def create(
         )
     if created.certificate.certificate_der:
         text = f"created {created.certificate.name}"
-        next_steps = f"mhsm certificate download {quote(name)} --with-key --output {quote(name)}.pem"
+        next_steps = command("mhsm certificate download {} --with-key --output {}", name, f"{name}.pem")
     else:
         text = f"created a key for {name}, and a CSR for its issuer"
-        next_steps = f"mhsm certificate request {quote(name)} --output {quote(name)}.csr"
+        next_steps = command("mhsm certificate request {} --output {}", name, f"{name}.csr")
     show_certificate(created.certificate, common, text, next_steps, operation=document(created.operation))
 
 
@@ -128,7 +128,7 @@ def _needs_policy(name: str, policy: dict[str, Any] | None) -> Iterator[None]:
     except InvalidField as error:
         if policy is not None:
             raise
-        fail(error.message, f"mhsm certificate create {quote(name)} --dns-name HOST")
+        fail(error.message, command("mhsm certificate create {} --dns-name HOST", name))
 
 
 @certificate_group.command("show")
@@ -169,7 +169,7 @@ def set_policy(
             stored = pool.get_certificate_policy(resource(vault, name))["key_props"]
             policy["key_props"] = with_key_type({"kty": stored["kty"]}, policy["key_props"])
         changed = pool.update_certificate_policy(resource(vault, name), policy, request_id)
-    next_steps = f"mhsm certificate create {quote(name)}"
+    next_steps = command("mhsm certificate create {}", name)
     text = f"changed the policy of {name}, for its next version"
     common.report({"policy": changed}, text=text, next_steps=next_steps)
 
@@ -203,7 +203,7 @@ def update(
             tags=tags if replace_tags else None,
             request_id=request_id,
         )
-    next_steps = f"mhsm certificate show {quote(name)}"
+    next_steps = command("mhsm certificate show {}", name)
     show_certificate(changed, common, f"changed {changed.name}", next_steps)
 
 

@@ -17,8 +17,8 @@ from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import errors_for_file, read_text
 from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, CommonOptions, request_id_option
-from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.vaults.vault_objects import in_vault, version_of, version_option
+from hsm_pool.client.command_lines import command
 from hsm_pool.errors import InvalidField
 from hsm_pool.limits import CERTIFICATE_PASSWORD_LENGTH_MAX
 from security_domain import pem
@@ -68,7 +68,7 @@ def download(
         if not certificate.certificate_der:
             fail(
                 f"{name} is not issued yet",
-                f"mhsm certificate request {quote(name)} --output {quote(name)}.csr",
+                command("mhsm certificate request {} --output {}", name, f"{name}.csr"),
             )
         key = b""
         if with_key:
@@ -151,5 +151,5 @@ def import_(
             tags=tags,
             request_id=request_id,
         )
-    next_steps = f"mhsm certificate show {quote(name)}"
+    next_steps = command("mhsm certificate show {}", name)
     show_certificate(imported, common, f"imported {imported.name}", next_steps)

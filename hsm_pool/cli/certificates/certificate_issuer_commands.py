@@ -6,8 +6,8 @@ import click
 
 from hsm_pool.cli.common.lazy import LazyGroup
 from hsm_pool.cli.common.options import CommonOptions, request_id_option
-from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.vaults.vault_objects import document, in_vault, plain_name
+from hsm_pool.client.command_lines import command
 from mhsm.certificates.v1 import certificates_pb2
 
 
@@ -57,7 +57,7 @@ def set_issuer(
             enabled=enabled,
             request_id=request_id,
         )
-    next_steps = f"mhsm certificate create NAME --dns-name HOST --issuer {quote(name)}"
+    next_steps = command("mhsm certificate create NAME --dns-name HOST --issuer {}", name)
     _show_issuer(issuer, common, next_steps)
 
 

@@ -13,8 +13,8 @@ from hsm_pool.cli.certificates.certificate_output import resource, show_certific
 from hsm_pool.cli.common.attribute_options import tag_option
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, CommonOptions, request_id_option
-from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.vaults.vault_objects import document, in_vault
+from hsm_pool.client.command_lines import command
 from mhsm.certificates.v1 import certificates_pb2
 
 _OUTCOMES = {
@@ -34,10 +34,10 @@ def request(name: str, vault: str, output: Path | None, common: CommonOptions) -
     with common.connect() as pool:
         operation = pool.get_certificate_operation(resource(vault, name))
     text = _pem(operation.signing_request_der)
-    next_steps = f"mhsm certificate merge {quote(name)} --file FILE"
+    next_steps = command("mhsm certificate merge {} --file FILE", name)
     if operation.status in _OUTCOMES:
         outcome = " ".join(filter(None, (_OUTCOMES[operation.status], operation.error)))
-        next_steps = f"{outcome}: a new request is needed\nmhsm certificate create {quote(name)}"
+        next_steps = f"{outcome}: a new request is needed\n" + command("mhsm certificate create {}", name)
     if output:
         write_new(output, text.encode(), 0o644)
     result = {"operation": document(operation)}
@@ -83,7 +83,7 @@ def merge(
             tags=tags,
             request_id=request_id,
         )
-    next_steps = f"mhsm certificate download {quote(name)} --with-key --output {quote(name)}.pem"
+    next_steps = command("mhsm certificate download {} --with-key --output {}", name, f"{name}.pem")
     show_certificate(merged, common, f"merged {merged.name}", next_steps)
 
 
@@ -98,5 +98,5 @@ def cancel(name: str, vault: str, request_id: str, common: CommonOptions) -> Non
     common.report(
         {"operation": document(operation)},
         text=f"cancelled the request for {name}",
-        next_steps=f"mhsm certificate create {quote(name)}",
+        next_steps=command("mhsm certificate create {}", name),
     )

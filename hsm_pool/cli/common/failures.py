@@ -10,9 +10,10 @@ import click
 
 from hsm_pool.cli.common import inactive_pool, programs
 from hsm_pool.cli.common.exit_codes import FAILED, LOCKED, QUORUM, UNKNOWN, UNREACHABLE, VERIFICATION, Failure
-from hsm_pool.cli.common.suggestions import hints_for_error, quote, with_pool_options
+from hsm_pool.cli.common.suggestions import hints_for_error, with_pool_options
 from hsm_pool.client import user_directories
 from hsm_pool.client.cloud_errors import CloudError, OutcomeUnknown
+from hsm_pool.client.command_lines import Placeholder, command
 from hsm_pool.client.connection import (
     NoClient,
     NoConnection,
@@ -97,7 +98,7 @@ _ALWAYS: dict[type[Exception], tuple[str, int]] = {
 """The next steps and exit code of each error type for which they do not depend on the error's details."""
 
 
-def failure_of(error: Exception, request_id: str | None = None, key: str = "NAME") -> Failure:
+def failure_of(error: Exception, request_id: str | None = None, key: str = "") -> Failure:
     """Convert an error to a failure. ``request_id`` and ``key`` are those of the failed command, if any."""
     if isinstance(error, FileNotFoundError) and error.filename == "setpriv":
         return programs.not_found("setpriv")
@@ -116,14 +117,14 @@ def failure_of(error: Exception, request_id: str | None = None, key: str = "NAME
     if isinstance(error, Overloaded):
         failure.retry_seconds = error.retry_seconds
     if isinstance(error, MHSMError) and "fault_id" in error.metadata:
-        failure.next_steps = f"mhsm fault list\nmhsm fault clear\n{failure.next_steps}"
+        failure.next_steps = with_pool_options("mhsm fault list\nmhsm fault clear\n" + failure.next_steps)
     return failure
 
 
 def _outage_hints(error: MHSMError, index: str) -> str:
     hints = [f"retry when partition {index} is back in service"]
     if isinstance(error, PartitionDrained):
-        hints.append(f"mhsm-fabric resume {quote(index)}")
+        hints.append(command("mhsm-fabric resume {}", index))
     context = click.get_current_context(silent=True)
     if context and context.params.get("attempt_file"):
         hints.append("a ceremony cannot move: to continue without that partition, start a new ceremony")
@@ -171,7 +172,7 @@ def _failure_of(error: Exception, request_id: str | None, key: str) -> Failure:
             later = f"retry in {error.retry_seconds:g} s, or give a longer --timeout"
             return Failure(text, later, UNREACHABLE)
         case PoolUnreachable(metadata={"expired_client": client}):
-            return Failure(text, f"mhsm client renew {quote(client)}", UNREACHABLE)
+            return Failure(text, command("mhsm client renew {}", client), UNREACHABLE)
         case PoolUnreachable() | NoResponse() | AvailabilityError() | InternalError() | CloudError(status=0):
             return Failure(text, "mhsm status", UNREACHABLE)
         case OSError():
@@ -182,7 +183,7 @@ def _failure_of(error: Exception, request_id: str | None, key: str) -> Failure:
                 definite=error.errno not in _FAILED_WRITES,
             )
         case MHSMError():
-            return Failure(text, hints_for_error(error, key))
+            return Failure(text, hints_for_error(error, key or Placeholder("NAME")))
         case SecurityDomainError():
             return Failure(text, error.remedy)
         case _:

@@ -12,6 +12,7 @@ from typing import Final
 
 import click
 
+from hsm_pool.client.command_lines import command
 from hsm_pool.client.connection import NoClient, NoConnection
 from hsm_pool.data_directory import pool_files
 from hsm_pool.errors import MHSMError
@@ -41,13 +42,15 @@ def next_steps(default: str) -> str:
         return default
     if is_restore and ceremony.purpose == security_domain_pb2.CEREMONY_PURPOSE_ACTIVATION:
         return (
-            "an activation is in progress, and its new security domain cannot decrypt existing backups\n"
-            f"mhsm security-domain cancel --partition {ceremony.partition_index}\n{RECOVER}"
+            command(
+                "an activation is in progress, and its new security domain cannot decrypt existing backups\n"
+                "mhsm security-domain cancel --partition {}",
+                ceremony.partition_index,
+            )
+            + f"\n{RECOVER}"
         )
-    command = "submit-share"
-    if not ceremony.required:
-        command = "upload"
-    return f"a ceremony is in progress; finish it with {command}\nmhsm security-domain status"
+    step = "submit-share" if ceremony.required else "upload"
+    return f"a ceremony is in progress; finish it with {step}\nmhsm security-domain status"
 
 
 def _find_ceremony(data_dir: Path) -> security_domain_pb2.Ceremony | None:

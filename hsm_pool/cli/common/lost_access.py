@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import json
 from collections import defaultdict
+from collections.abc import Callable
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from hsm_pool.cli.common.suggestions import quote, with_pool_options
+from hsm_pool.cli.common.suggestions import with_pool_options
 from hsm_pool.client import principal_names
+from hsm_pool.client.command_lines import Placeholder, command
 from hsm_pool.client.connection import Connection
 from hsm_pool.client.locations import Location
 from hsm_pool.client.pool import Pool
@@ -38,7 +40,7 @@ class LostAccess:
 
 class _Grant(NamedTuple):
     create: str
-    """The command that repeats a role assignment or access policy. It lacks only --assignee."""
+    """The command that repeats a role assignment or access policy for the principal's new ID."""
     delete: str
 
 
@@ -62,10 +64,7 @@ def summarize(
         found = find(pool, source, source_pool_id)
     except MHSMError as error:  # the restore itself succeeded
         return None, [f"not checked whether any principal lost access: {error.message}"]
-    documents = [
-        {**asdict(lost), "commands": [with_pool_options(command) for command in lost.commands]}
-        for lost in found
-    ]
+    documents = [{**asdict(lost), "commands": list(map(with_pool_options, lost.commands))} for lost in found]
     return documents, [step for lost in found for step in next_steps(lost)]
 
 
@@ -78,18 +77,19 @@ def find(pool: Pool, location: Location | None, source_pool_id: str) -> list[Los
     has_own_ids = has_own_ids and source_pool_id != connection.pool_id
     own_ids = principal_names.load(connection)
     names = {object_id(source_pool_id, name): name for name in (*_saved_names(location), *own_ids)}
+
+    def new_id(old: str) -> str:
+        return object_id(connection.pool_id, names[old]) if old in names else Placeholder("NEW-OBJECT-ID")
+
     found = []
-    for principal_id, grants in _grant_commands(pool).items():
+    for principal_id, grants in _grant_commands(pool, new_id).items():
         if principal_id.startswith(_CLIENT):
             name = principal_id.removeprefix(_CLIENT)
             if not (directory / "clients" / f"{name}.crt").is_file():
-                found.append(LostAccess(principal_id, name, [f"mhsm client create {quote(name)}"]))
+                found.append(LostAccess(principal_id, name, [command("mhsm client create {}", name)]))
         elif has_own_ids and principal_id not in own_ids.values():
             name = names.get(principal_id, "")
-            new_id = "NEW-OBJECT-ID"
-            if name:
-                new_id = object_id(connection.pool_id, name)
-            commands = [f"{grant.create} --assignee {new_id}" for grant in grants]
+            commands = [grant.create for grant in grants]
             if name:
                 # Otherwise the next recovery would offer this access again, even if it was revoked since.
                 commands += [grant.delete for grant in grants]
@@ -121,22 +121,31 @@ def _saved_names(location: Location | None) -> list[str]:
         return []  # missing or damaged; the commands then have a placeholder
 
 
-def _grant_commands(pool: Pool) -> dict[str, list[_Grant]]:
+def _grant_commands(pool: Pool, new_id: Callable[[str], str]) -> dict[str, list[_Grant]]:
     commands: dict[str, list[_Grant]] = defaultdict(list)
     for assignment in pool.list_role_assignments(""):
-        options = f" --role {quote(assignment.role_definition_id)} --scope {quote(assignment.scope)}"
-        if assignment.condition:
-            options += f" --condition {quote(' '.join(assignment.condition.splitlines()))}"
-        delete = f"mhsm role assignment delete {quote(assignment.name)} --scope {quote(assignment.scope)}"
-        commands[assignment.principal_id].append(_Grant(f"mhsm role assignment create{options}", delete))
+        create = command(
+            "mhsm role assignment create --role {} --scope {} --condition {} --assignee {}",
+            assignment.role_definition_id,
+            assignment.scope,
+            " ".join(assignment.condition.splitlines()) or None,
+            new_id(assignment.principal_id),
+        )
+        delete = command("mhsm role assignment delete {} --scope {}", assignment.name, assignment.scope)
+        commands[assignment.principal_id].append(_Grant(create, delete))
     for vault in pool.list_vaults():
         # A vault can have several policies for one principal, and set-policy replaces them all.
-        permissions: dict[str, str] = defaultdict(str)
+        permissions: dict[str, list[str]] = defaultdict(list)
         for policy in vault.access_policies:
-            for permission in policy.permissions:
-                permissions[policy.principal_id] += f" --permission {quote(permission)}"
-        for principal_id, options in permissions.items():
-            create = f"mhsm vault set-policy {quote(vault.name)}{options}"
-            delete = f"mhsm vault set-policy {quote(vault.name)} --assignee {quote(principal_id)}"
+            if policy.permissions:
+                permissions[policy.principal_id] += policy.permissions
+        for principal_id, granted in permissions.items():
+            create = command(
+                "mhsm vault set-policy {} --permission {} --assignee {}",
+                vault.name,
+                granted,
+                new_id(principal_id),
+            )
+            delete = command("mhsm vault set-policy {} --assignee {}", vault.name, principal_id)
             commands[principal_id].append(_Grant(create, delete))
     return commands

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import os
-import shlex
 import shutil
 import subprocess
 from pathlib import Path
 from typing import Final
 
 from hsm_pool.cli.common.exit_codes import Failure, fail
-from hsm_pool.cli.common.suggestions import quote
+from hsm_pool.client.command_lines import command, quote
 
 _PACKAGES: Final = {
     "setpriv": "util-linux",
@@ -41,7 +40,7 @@ def hint_for_file(program: str) -> str:
     """Return how to run a file that was given as a command, or "" if there is no such file."""
     if not os.access(program, os.F_OK) or not Path(program).is_file():
         return ""
-    path = shlex.quote(program if "/" in program else f"./{program}")
+    path = quote(program if "/" in program else f"./{program}")
     if interpreter := _INTERPRETERS.get(Path(program).suffix):
         return f"to run this file, use the command: {interpreter} {path}"
     return f"to run this file, make sure that it is executable, and use the command: {path}"
@@ -73,4 +72,4 @@ def require_setpriv() -> None:
 
 def _install_steps(program: str) -> str:
     package = _PACKAGES[program]
-    return f"apt-get install {quote(package)}\nwithout apt, install your system's {package} package"
+    return command("apt-get install {}", package) + f"\nwithout apt, install your system's {package} package"

@@ -32,7 +32,7 @@ With Python's lower default, the collector would run many times during imports a
 """
 
 
-def failure_of(error: Exception, request_id: str | None = None, key: str = "NAME") -> Failure:
+def failure_of(error: Exception, request_id: str | None = None, key: str = "") -> Failure:
     """Call :func:`failures.failure_of`, importing that slow module only when a command has failed."""
     from hsm_pool.cli.common import failures  # slow: it imports grpc
 
@@ -49,7 +49,7 @@ def typed_errors(function: F) -> F:
         except BrokenPipeError:
             raise  # click exits quietly on a closed pipe
         except (MHSMError, SecurityDomainError, NoConnection, NoClient, OSError) as error:
-            raise failure_of(error, options.get("request_id"), options.get("name") or "NAME") from None
+            raise failure_of(error, options.get("request_id"), options.get("name", "")) from None
         except KeyboardInterrupt:
             if not options.get("request_id"):
                 raise

@@ -5,7 +5,7 @@ The copy inside such an input proves nothing, because a forger would replace it 
 
 from __future__ import annotations
 
-import shlex
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import NoReturn
@@ -13,6 +13,7 @@ from typing import NoReturn
 import click
 
 from hsm_pool.cli.common.exit_codes import UNREACHABLE, fail
+from hsm_pool.client.command_lines import join
 from hsm_pool.client.connection import NoConnection, load_connection
 from hsm_pool.data_directory import pool_files
 
@@ -33,11 +34,11 @@ def directory_of_pool(data_dir: Path, pool_id: str) -> Path | None:
     return data_dir
 
 
-def fail_without_root(command: list[str], option: str, file: str) -> NoReturn:
-    """Exit because ``command`` had no trusted copy of the pool's ``file``, which ``option`` supplies."""
+def fail_without_root(again: Sequence[str], option: str, file: str) -> NoReturn:
+    """Exit because a command had no trusted copy of the pool's ``file``, which ``option`` supplies."""
     fail(
         "the origin is not verified: the only certificate is the input's own, which a forger could replace",
-        f"with your own copy of the pool's {file}:\n{shlex.join([*command, option, Path(file).name])}\n"
-        f"or, to detect only damage:\n{shlex.join([*command, '--integrity-only'])}",
+        f"with your own copy of the pool's {file}:\n{join([*again, option, Path(file).name])}\n"
+        f"or, to detect only damage:\n{join([*again, '--integrity-only'])}",
         UNREACHABLE,
     )

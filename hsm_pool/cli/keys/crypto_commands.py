@@ -19,8 +19,8 @@ from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import fail_on_parse_error, read_bounded, read_value
 from hsm_pool.cli.common.lazy import LazyGroup
 from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, CommonOptions, as_application, using_keys
-from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.keys.key_output import argument, resource
+from hsm_pool.client.command_lines import command
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.keys import algorithms
 from hsm_pool.common.keys.key_kinds import KeyOperation
@@ -60,7 +60,7 @@ def _digest(pool: Pool, key_name: str, algorithm: str, file: Path) -> bytes:
     if algorithms.named(algorithm).scheme is algorithms.Scheme.ML_DSA:
         public = serialization.load_der_public_key(pool.get_key(key_name).public_key_der)
         if not isinstance(public, MLDSAPublicKey):
-            fail(f"{key_name} is not an ML-DSA key", f"mhsm key show {quote(key_name)}")
+            fail(f"{key_name} is not an ML-DSA key", command("mhsm key show {}", key_name))
         # FIPS 204's mu, for pure signing with an empty context. The library's hasher needs cryptography 50.
         key_hash = hashlib.shake_256(public.public_bytes_raw()).digest(64)
         hasher = hashlib.shake_256(key_hash + b"\x00\x00")
@@ -151,8 +151,14 @@ def sign(
         },
         text=f"signed {file}: {output}",
         # Name the version that signed, because the key may be rotated before verification.
-        next_steps=f"mhsm crypto verify {quote(version)} --algorithm {quote(algorithm)} --file {quote(file)}"
-        f" --signature {quote(output)}" + (" --der" if der else ""),
+        next_steps=command(
+            "mhsm crypto verify {} --algorithm {} --file {} --signature {} --der {}",
+            version,
+            algorithm,
+            file,
+            output,
+            der,
+        ),
     )
 
 
@@ -203,7 +209,7 @@ def encrypt(name: str, algorithm: str, file: Path, output: Path, vault: str, com
     common.report(
         {"output": str(output), "key": key_name},
         text=f"encrypted {file}: {output}",
-        next_steps=f"mhsm crypto decrypt --file {quote(output)} --output FILE"
+        next_steps=command("mhsm crypto decrypt --file {} --output FILE", output)
         + (f"\n{_ZEROS}" if _adds_zeros(algorithm) and len(plaintext) % _BLOCK_BYTES else ""),
     )
 
@@ -249,8 +255,9 @@ def wrap(name: str, algorithm: str, file: Path, output: Path, vault: str, common
     common.report(
         {"output": str(output), "key": wrapped.key_name},
         text=f"wrapped: {output}",
-        next_steps=f"mhsm crypto unwrap {quote(version)} --algorithm {quote(algorithm)}"
-        f" --file {quote(output)} --output FILE",
+        next_steps=command(
+            "mhsm crypto unwrap {} --algorithm {} --file {} --output FILE", version, algorithm, output
+        ),
     )
 
 

@@ -14,9 +14,9 @@ from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import errors_for_file, fail_on_parse_error, read_bounded, read_value
 from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, CommonOptions, directory_options, using_keys
 from hsm_pool.cli.common.output import report
-from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.keys.key_output import resource
 from hsm_pool.cli.security_domain.evidence_files import AnchorOptions, load_roots, root_options
+from hsm_pool.client.command_lines import command
 from hsm_pool.errors import EvidenceRefused
 from hsm_pool.partition.attestation.key_attestation import KeyAttestation, verify
 from security_domain import key_files
@@ -48,7 +48,7 @@ def attestation(name: str, output: Path, vault: str, common: CommonOptions) -> N
     common.report(
         {"name": response.key.name, "output": str(output), "version": bundle.version},
         text=f"wrote {output}: an attestation of {response.key.name}",
-        next_steps=f"mhsm key verify-attestation {quote(output)}",
+        next_steps=command("mhsm key verify-attestation {}", output),
     )
 
 

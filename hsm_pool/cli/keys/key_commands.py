@@ -24,7 +24,6 @@ from hsm_pool.cli.common.options import (
     yes_option,
 )
 from hsm_pool.cli.common.prompts import confirm_by_name
-from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.cli.keys.key_output import (
     CURVES,
@@ -44,6 +43,7 @@ from hsm_pool.cli.keys.release_policy_options import (
     release_policy_options,
 )
 from hsm_pool.client import key_material
+from hsm_pool.client.command_lines import command
 from hsm_pool.common.keys.algorithms import AKP_SIZES_BITS, ALGORITHMS, RSA_EXPONENT, RSA_EXPONENTS
 from hsm_pool.common.keys.key_kinds import Curve, KeyOperation, KeyType
 from hsm_pool.limits import IMPORT_BYTES_MAX, KEY_BACKUP_BYTES_MAX
@@ -192,7 +192,7 @@ def create(
         )
     next_steps = "mhsm key list"
     if created.public_key_der:
-        next_steps = f"mhsm key public-key {quote(name)} --output {quote(name)}.pem"
+        next_steps = command("mhsm key public-key {} --output {}", name, f"{name}.pem")
     if has_expired(created.attributes):
         next_steps = f"the key has expired: it can only verify, decrypt, unwrap and be released\n{next_steps}"
     show_key(created, common, f"created {created.name}", next_steps)
@@ -271,7 +271,7 @@ def import_(
             release_policy=policy,
             request_id=request_id,
         )
-    show_key(created, common, f"imported {created.name}", f"mhsm key show {quote(name)}")
+    show_key(created, common, f"imported {created.name}", command("mhsm key show {}", name))
 
 
 @key.command()
@@ -341,7 +341,7 @@ def update(
             release_policy=policy,
             request_id=request_id,
         )
-    show_key(changed, common, f"changed {changed.name}", f"mhsm key show {quote(name)}")
+    show_key(changed, common, f"changed {changed.name}", command("mhsm key show {}", name))
 
 
 @key.command()
@@ -352,7 +352,7 @@ def delete(name: str, request_id: str, vault: str, common: CommonOptions) -> Non
     """Soft-delete a key with all its versions."""
     with common.connect() as pool:
         deleted = pool.delete_key(resource(name, vault), request_id)
-    show_deleted_key(deleted, common, f"mhsm key recover {quote(name)}")
+    show_deleted_key(deleted, common, command("mhsm key recover {}", name))
 
 
 @key.command("show-deleted")
@@ -362,7 +362,7 @@ def show_deleted(name: str, vault: str, common: CommonOptions) -> None:
     """Show a soft-deleted key."""
     with common.connect() as pool:
         deleted = pool.get_deleted_key(resource(name, vault))
-    show_deleted_key(deleted, common, f"mhsm key recover {quote(name)}")
+    show_deleted_key(deleted, common, command("mhsm key recover {}", name))
 
 
 @key.command("list-deleted")
@@ -386,7 +386,7 @@ def recover(name: str, request_id: str, vault: str, common: CommonOptions) -> No
     """Recover a soft-deleted key."""
     with common.connect() as pool:
         recovered = pool.recover_deleted_key(resource(name, vault), request_id)
-    show_key(recovered, common, f"recovered {recovered.name}", f"mhsm key show {quote(name)}")
+    show_key(recovered, common, f"recovered {recovered.name}", command("mhsm key show {}", name))
 
 
 @key.command()
@@ -398,7 +398,7 @@ def purge(name: str, yes: bool, request_id: str, vault: str, common: CommonOptio
     """Permanently delete a soft-deleted key."""
     prompt = "type the key's name to destroy it permanently"
     if not yes:
-        confirm_by_name(prompt, name, f"mhsm key purge {quote(name)} --yes")
+        confirm_by_name(prompt, name, command("mhsm key purge {} --yes", name))
     with common.connect() as pool:
         pool.purge_deleted_key(resource(name, vault), request_id)
     common.report({"purged": name}, text=f"purged {name}", next_steps="mhsm key list")
@@ -430,7 +430,7 @@ def public_key(name: str, output: Path, vault: str, common: CommonOptions) -> No
         {"name": version.name, "public_key_file": str(output)},
         text=f"wrote the public key of {version.name} to {output}",
         next_steps=("openssl 3.5 or newer reads it\n" if KeyType(version.key_type) is KeyType.AKP else "")
-        + f"openssl pkey -pubin -in {quote(output)} -text -noout",
+        + command("openssl pkey -pubin -in {} -text -noout", output),
     )
 
 
@@ -463,4 +463,4 @@ def restore(file: Path, request_id: str, vault: str, common: CommonOptions) -> N
     blob = read_bounded(file, KEY_BACKUP_BYTES_MAX)
     with common.connect() as pool:
         restored = pool.restore_key(blob, request_id, vault=vault)
-    show_key(restored, common, f"restored {restored.name}", f"mhsm key show {quote(restored.name)}")
+    show_key(restored, common, f"restored {restored.name}", command("mhsm key show {}", restored.name))

@@ -14,9 +14,9 @@ from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import errors_for_file, read_bounded, read_token
 from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, CommonOptions, directory_options, using_keys
 from hsm_pool.cli.common.output import report
-from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.keys.key_output import resource
 from hsm_pool.cli.keys.release_policy_options import attestation_token_option, response_output_option
+from hsm_pool.client.command_lines import command
 from hsm_pool.client.connection import load_connection
 from hsm_pool.client.tokens import NoIssuer, development_attestation, development_authority
 from hsm_pool.limits import TOKEN_BYTES_MAX
@@ -81,7 +81,7 @@ def new_release_policy(
         {"output": str(output), "authority": issuer},
         as_json=as_json,
         text=f"wrote {output}, for {issuer}",
-        next_steps=f"mhsm key create NAME --type RSA --exportable --release-policy {quote(output)}",
+        next_steps=command("mhsm key create NAME --type RSA --exportable --release-policy {}", output),
     )
 
 
@@ -128,7 +128,7 @@ def attestation_token(
         {"output": str(output), "expires": issued["exp"]},
         as_json=as_json,
         text=f"wrote an attestation token to {output}",
-        next_steps=f"mhsm key release NAME --attestation-token {quote(output)} --output released.jws",
+        next_steps=command("mhsm key release NAME --attestation-token {} --output released.jws", output),
     )
 
 

@@ -7,8 +7,8 @@ from google.protobuf.json_format import MessageToDict
 
 from hsm_pool.cli.common.lazy import LazyGroup
 from hsm_pool.cli.common.options import CommonOptions, request_id_option, using_keys
-from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.keys.key_output import resource, show_key
+from hsm_pool.client.command_lines import command
 from hsm_pool.partition.core.objects.rotation import duration_days
 from mhsm.keys.v1 import keys_pb2
 
@@ -21,7 +21,7 @@ def rotate(name: str, request_id: str, vault: str, common: CommonOptions) -> Non
     """Rotate a key: create a new version with the same key type. The key must have a rotation policy."""
     with common.connect() as pool:
         rotated = pool.rotate_key(resource(name, vault), request_id)
-    show_key(rotated, common, f"created {rotated.name}", f"mhsm key versions {quote(name)}")
+    show_key(rotated, common, f"created {rotated.name}", command("mhsm key versions {}", name))
 
 
 @click.group("rotation-policy", cls=LazyGroup)
@@ -36,9 +36,9 @@ def show_policy(name: str, vault: str, common: CommonOptions) -> None:
     """Show a key's rotation policy."""
     with common.connect() as pool:
         policy = pool.get_key_rotation_policy(resource(name, vault))
-    changing = f"mhsm key rotation-policy update {quote(name)} --help"
+    changing = command("mhsm key rotation-policy update {} --help", name)
     known = policy.expiry_time or policy.lifetime_actions
-    next_steps = f"mhsm key rotate {quote(name)}" if known else changing
+    next_steps = command("mhsm key rotate {}", name) if known else changing
     _show_policy(resource(name, vault), policy, common, next_steps)
 
 
@@ -77,7 +77,7 @@ def update_policy(
             expiry_time=expiry_time,
             request_id=request_id,
         )
-    next_steps = f"mhsm key rotation-policy show {quote(name)}"
+    next_steps = command("mhsm key rotation-policy show {}", name)
     if expires_before_rotation(time_after_create, expiry_time):
         next_steps = f"each version expires before the next one is created\n{next_steps}"
     _show_policy(resource(name, vault), policy, common, next_steps)

@@ -10,9 +10,9 @@ from hsm_pool.cli.common.any_case import AnyCase
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import read_bounded, read_token
 from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, CommonOptions, using_keys
-from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.keys.key_output import argument, resource
 from hsm_pool.cli.keys.release_policy_options import attestation_token_option, response_output_option
+from hsm_pool.client.command_lines import command
 from hsm_pool.common.keys import algorithms
 from hsm_pool.common.keys.key_kinds import KeyOperation
 from hsm_pool.limits import PAYLOAD_BYTES_MAX, TOKEN_BYTES_MAX
@@ -44,8 +44,12 @@ def secure_wrap(name: str, algorithm: str, output: Path, vault: str, common: Com
     common.report(
         {"output": str(output), "key": wrapped.key_name, "algorithm": algorithm},
         text=f"wrote {output}: a new key, wrapped with {wrapped.key_name}",
-        next_steps=f"mhsm key secure-unwrap {quote(version)} --algorithm {quote(algorithm)}"
-        f" --file {quote(output)} --attestation-token FILE --output FILE",
+        next_steps=command(
+            "mhsm key secure-unwrap {} --algorithm {} --file {} --attestation-token FILE --output FILE",
+            version,
+            algorithm,
+            output,
+        ),
     )
 
 

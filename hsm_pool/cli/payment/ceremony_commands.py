@@ -37,6 +37,7 @@ from hsm_pool.cli.security_domain.officer_keys import (
     find_key,
     password_file_option,
 )
+from hsm_pool.client.command_lines import command, words
 from hsm_pool.client.payment import PaymentAdmin
 from hsm_pool.errors import CeremonyState, KeyExists, KeyNotFound, OperationNotPermitted, ShareRefused
 from hsm_pool.partition.payment import approvals
@@ -192,8 +193,8 @@ def describe(ceremony: Ceremony) -> str:
 
 def approval_hint(ceremony: Ceremony) -> str:
     takes_component = approvals.component_algorithm(ceremony.proposal)
-    options = " --component FILE --check-value HEX" if takes_component else ""
-    return f"mhsm payment approve {ceremony.ceremony_id} --officer-key KEY{options}"
+    options = words("--component FILE --check-value CHECK_VALUE") if takes_component else ()
+    return command("mhsm payment approve {} --officer-key OFFICER.key {}", ceremony.ceremony_id, options)
 
 
 def _pending(admin: PaymentAdmin) -> Ceremony:

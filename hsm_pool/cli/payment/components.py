@@ -14,7 +14,7 @@ from hsm_pool.cli.common.lazy import LazyGroup
 from hsm_pool.cli.common.options import json_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
-from hsm_pool.cli.common.suggestions import quote
+from hsm_pool.client.command_lines import command
 from hsm_pool.partition.payment.approvals import LMK_ALGORITHM
 from hsm_pool.partition.payment.crypto import keys
 from hsm_pool.partition.payment.crypto.ciphers import CipherKey, to_hex
@@ -57,8 +57,11 @@ def create(output: Path, algorithm: str, as_json: bool) -> None:
         {"output": str(output), "algorithm": algorithm, "check_value": check_value},
         as_json=as_json,
         text=f"wrote {output}, check value {check_value}",
-        next_steps=f"mhsm payment approve --officer-key KEY --component {quote(output)}"
-        f" --check-value {quote(check_value)}",
+        next_steps=command(
+            "mhsm payment approve --officer-key OFFICER.key --component {} --check-value {}",
+            output,
+            check_value,
+        ),
     )
 
 

@@ -14,6 +14,7 @@ from hsm_pool.cli.payment.ceremony_commands import (
     proposal_options,
     propose,
 )
+from hsm_pool.client.command_lines import command
 from hsm_pool.partition.payment import limits
 from mhsm.payment.v1 import payment_pb2
 from mhsm.payment.v1.payment_pb2 import Proposal
@@ -129,7 +130,7 @@ def change_lmk(lmk_id: int, count: int | None, options: ProposalOptions) -> None
     with connect_admin(options.common) as admin:
         test = any(lmk.test for lmk in admin.status().lmks)
     wanted = payment_pb2.CreateLmk(test=test, components=count or 0, replace=True)
-    next_steps = f"translate each key with BW\nmhsm payment lmk delete --old --lmk {lmk_id}"
+    next_steps = command("translate each key with BW\nmhsm payment lmk delete --old --lmk {}", lmk_id)
     propose(Proposal(lmk_id=lmk_id, create_lmk=wanted), options, next_steps)
 
 

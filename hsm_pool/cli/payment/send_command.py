@@ -27,7 +27,7 @@ _PLAIN = re.compile(r"[ -;=-~]*")
 _HINTS = {
     Code.NOT_AUTHORIZED: (
         'mhsm role assignment create --role "Payment HSM Host" --assignee client/NAME\n'
-        "mhsm payment authorize ACTIVITY --lmk ID"
+        "mhsm payment authorize ACTIVITY --lmk LMK_ID"
     ),
     Code.FRAUD: "mhsm payment reset-fraud-detection",
     Code.NO_LMK: "mhsm payment status",

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from hsm_pool.cli.common.suggestions import quote, with_pool_options
+from hsm_pool.cli.common.suggestions import with_pool_options
+from hsm_pool.client.command_lines import Placeholder, for_pool, join
 from hsm_pool.client.connection import Connection
 from hsm_pool.status.findings import Step, effects_of, steps_of
 from hsm_pool.status.inspection import Report
@@ -44,21 +44,15 @@ def _lines(connection: Connection, report: Report) -> Iterator[_Line]:
 
 
 def _command_lines(connection: Connection, step: Step) -> Iterator[_Line]:
-    """Only a command for this data directory gets this command's options."""
-    command = shlex.join(step.command)
-    if "--recover-from" in step.command:  # it creates another directory
-        yield _Line(command, is_command=True)
-        return
+    line = join(step.command)
     if step.machine is not None and not connection.partitions[step.machine].is_here:
         host = connection.partitions[step.machine].endpoint.rpartition(":")[0]
         yield _Line(f"on machine {step.machine} ({host}):")
-        command += f" --data-dir DIRECTORY_OF_MACHINE_{quote(step.machine)}"
+        line = for_pool(line, Placeholder(f"DIRECTORY_OF_MACHINE_{step.machine}"))
     elif connection.is_machine_directory and _needs_a_role(step):
-        command += " --data-dir OPERATOR_DIRECTORY"
-    else:
-        command = with_pool_options(command)
-    yield _Line(command, is_command=True)
+        line = for_pool(line, Placeholder("OPERATOR_DIRECTORY"))
+    yield _Line(with_pool_options(line), is_command=True)
 
 
 def _needs_a_role(step: Step) -> bool:
-    return step.machine is None and step.command[0] == "mhsm" and step.command[1] not in {"status", "help"}
+    return step.machine is None and step.command[0] == "mhsm" and step.command[1] != "status"

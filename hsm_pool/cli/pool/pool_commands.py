@@ -10,7 +10,6 @@ import click
 from hsm_pool.cli.common.exit_codes import UNREACHABLE, fail
 from hsm_pool.cli.common.options import directory_options
 from hsm_pool.cli.common.output import report
-from hsm_pool.cli.common.suggestions import given_data_directory
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.client.connection import NoConnection, load_running
 from hsm_pool.client.waiting import wait_until
@@ -49,9 +48,7 @@ def down(data_dir: Path, as_json: bool) -> None:
     process_id = local_supervisor(directory)
     what = _describe_local_processes(directory)
     is_reusable = Slot(directory.parent).reaper_lock.exists()
-    advice = (
-        "a reusable pool removes itself after it stops" if is_reusable else f"mhsm up{given_data_directory()}"
-    )
+    advice = "a reusable pool removes itself after it stops" if is_reusable else "mhsm up"
     if process_id is not None and directory.parent.name in {"hsms", "regions"}:
         from hsm_pool.cli.pool import cloud_options
 

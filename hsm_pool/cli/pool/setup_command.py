@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 import subprocess
 import sys
 from pathlib import Path
@@ -16,6 +15,7 @@ from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.prompts import confirmed
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.client import user_directories
+from hsm_pool.client.command_lines import command
 from hsm_pool.node.etcd import etcd_archive, etcd_binary, etcd_package
 
 
@@ -83,7 +83,7 @@ def setup(
         + (f" ({warning})" if warning else ""),
         next_steps="mhsm run --temporary -- COMMAND\nto keep a pool running instead: mhsm up --activate"
         if etcd_binary.find_etcd(None) == binary
-        else f"mhsm up --etcd {shlex.quote(binary)}",
+        else command("mhsm up --etcd {}", binary),
     )
 
 

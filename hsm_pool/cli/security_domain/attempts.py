@@ -12,7 +12,7 @@ import time
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 import click
 
@@ -21,11 +21,11 @@ from hsm_pool.cli.common.file_kinds import FileKind, reject_other_kind
 from hsm_pool.cli.common.files import write_new
 from hsm_pool.cli.common.input_files import errors_for_file, fail_on_parse_error, read_bounded, read_value
 from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, partition_option
-from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.security_domain import evidence_files, recovered_disk
-from hsm_pool.cli.security_domain.ceremony_progress import DOMAIN_FILE, untested_officers
+from hsm_pool.cli.security_domain.ceremony_progress import untested_officers
 from hsm_pool.cli.security_domain.evidence_files import Anchors
 from hsm_pool.client.builders import ceremony_options
+from hsm_pool.client.command_lines import with_option
 from hsm_pool.client.connection import load_connection
 from hsm_pool.common import durations, timestamps
 from hsm_pool.errors import EvidenceRefused, InvalidField
@@ -184,32 +184,37 @@ def require_valid_purpose(source: Path, attempt: Attempt) -> None:
         fail(f"{source} was altered: 'new_required' must be at most {officers.OFFICERS_MAX}", hint)
 
 
+_BEGIN_COMMANDS: Final = {
+    submission.ACTIVATION: "mhsm security-domain download --required QUORUM --officer CERTIFICATE... "
+    "--output NEW-DOMAIN.json --attempt-output NEW-ATTEMPT.json",
+    submission.RECOVERY: "mhsm security-domain init-recovery --output NEW-ATTEMPT.json",
+    submission.DISK_RECOVERY: "mhsm security-domain init-recovery --output NEW-ATTEMPT.json",
+    submission.VERIFICATION: "mhsm security-domain verify --output NEW-ATTEMPT.json",
+    submission.SHARE_ROTATION: "mhsm security-domain rotate-shares --required QUORUM "
+    "--officer CERTIFICATE... --output NEW-ATTEMPT.json",
+    submission.NEW_GENERATION: "mhsm security-domain new-generation --required QUORUM "
+    "--officer CERTIFICATE... --output NEW-ATTEMPT.json",
+}
+
+
 def restart_hint(attempt: Attempt) -> str:
     """Return the next steps after an attempt has ended: the command that starts it again."""
-    new = f"--required {attempt.new_required or 'N'} --officer CERTIFICATE..."
-    commands = {
-        submission.ACTIVATION: f"download {new} --output NEW-DOMAIN.json --attempt-output NEW-ATTEMPT.json",
-        submission.RECOVERY: "init-recovery --output NEW-ATTEMPT.json",
-        submission.DISK_RECOVERY: "init-recovery --output NEW-ATTEMPT.json",
-        submission.VERIFICATION: "verify --output NEW-ATTEMPT.json",
-        submission.SHARE_ROTATION: f"rotate-shares {new} --output NEW-ATTEMPT.json",
-        submission.NEW_GENERATION: f"new-generation {new} --output NEW-ATTEMPT.json",
-    }
-    command = commands.get(attempt.purpose, "--help")
+    begin = _BEGIN_COMMANDS.get(attempt.purpose, "mhsm security-domain --help")
+    begin = begin.replace("QUORUM", str(attempt.new_required or "QUORUM"))
     if attempt.new_pool and attempt.exchange_public_key:
-        command = f"upload --security-domain {quote(DOMAIN_FILE)} --attempt-output NEW-ATTEMPT.json"
+        begin = "mhsm security-domain upload --security-domain FILE --attempt-output NEW-ATTEMPT.json"
     elif attempt.purpose == submission.RECOVERY and attempt.partition:  # it may have the newest data
-        command += f" --partition {attempt.partition}"
+        begin = with_option(begin, "--partition", attempt.partition)
     if attempt.purpose == submission.SHARE_ROTATION and not attempt.all_new_officers:
-        command += " --quorum-of-new-officers"
+        begin += " --quorum-of-new-officers"
     if attempt.lifetime_seconds > CEREMONY_SECONDS:
-        command += f" --expires-in {quote(durations.format_ms(1000 * attempt.lifetime_seconds))}"
+        begin = with_option(begin, "--expires-in", durations.format_ms(1000 * attempt.lifetime_seconds))
     hints = ["unless the ceremony completed, the administrator starts it again; --expires-in allows up to 7d"]
     if attempt.purpose in {submission.SHARE_ROTATION, submission.NEW_GENERATION}:
         hints.insert(
             0, "if it may have completed, keep both files until a proof of quorum shows which is in force"
         )
-    return "\n".join([*hints, f"mhsm security-domain {command}"])
+    return "\n".join([*hints, begin])
 
 
 def describe_expiry(claims: Claims) -> str:

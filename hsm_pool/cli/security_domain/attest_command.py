@@ -19,8 +19,9 @@ from hsm_pool.cli.common.options import (
     common_options,
     partition_option,
 )
-from hsm_pool.cli.common.suggestions import command_line_with, quote
+from hsm_pool.cli.common.suggestions import command_line_with
 from hsm_pool.cli.security_domain.evidence_files import AnchorOptions, Anchors, anchor_options, decode, encode
+from hsm_pool.client.command_lines import command
 from hsm_pool.client.transport.outages import Outages
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.partition.attestation.claims import Claims
@@ -81,7 +82,7 @@ def attest(
         content = [{"partition": index, **encode(evidence)} for index, evidence in by_partition.items()]
         write_new(output, json.dumps({"evidence": content}, indent=2).encode() + b"\n", 0o644)
     missing = [index for index in selected if index not in by_partition]
-    option = "" if partition is None else f" --partition {partition}"
+    verify = command("mhsm attest --verify {} --nonce {} --partition {}", output, nonce.hex(), partition)
     common.report(
         {
             "verified": not missing,
@@ -106,12 +107,12 @@ def attest(
                 for line in _lines(claims, anchors.firmware_versions.get(claims.measurement))
             ),
         ],
-        next_steps=f"mhsm attest --verify {quote(output)} --nonce {nonce.hex()}{option}" if output else "",
+        next_steps=verify if output else "",
     )
     if evidence_file and missing:
         fail(
             f"{evidence_file} has no evidence of partition {' and '.join(map(str, missing))}",
-            f"to verify one partition that it has:\n{command_line_with(f'--partition {min(saved)}')}",
+            "to verify one partition that it has:\n" + command_line_with("--partition {}", min(saved)),
             UNREACHABLE,
         )
     if outages.errors:

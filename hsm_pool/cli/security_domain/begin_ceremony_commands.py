@@ -19,7 +19,6 @@ from hsm_pool.cli.common.input_files import errors_for_file, read_json
 from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, CommonOptions, common_options, json_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
-from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.common.terminal import echo, warn
 from hsm_pool.cli.security_domain import recovered_disk
 from hsm_pool.cli.security_domain.attempts import (
@@ -40,6 +39,7 @@ from hsm_pool.cli.security_domain.ceremony_progress import (
     submit_share,
 )
 from hsm_pool.cli.security_domain.officer_keys import OFFICER_FILE
+from hsm_pool.client.command_lines import command
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError
 from hsm_pool.limits import PARTITIONS
@@ -424,7 +424,7 @@ def report_interruption(partition: int, retry_hint: str = "") -> Iterator[None]:
         try:
             yield
         except KeyboardInterrupt:
-            cancel = f"mhsm security-domain cancel --partition {partition}"
+            cancel = command("mhsm security-domain cancel --partition {}", partition)
             message = f"interrupted: a ceremony may be in progress at partition {partition}"
             next_steps = f"mhsm security-domain status\n{cancel}\n{retry_hint}"
             raise Failure(message, next_steps, INTERRUPTED, definite=False) from None
@@ -450,13 +450,13 @@ def require_no_ceremony(pool: Pool, partitions: Iterable[int]) -> None:
             fail(
                 f"a ceremony ({purpose(ceremony).replace('_', ' ')}) is in progress at partition {index}; "
                 "finish it or cancel it first",
-                f"mhsm security-domain status\nmhsm security-domain cancel --partition {index}",
+                command("mhsm security-domain status\nmhsm security-domain cancel --partition {}", index),
             )
 
 
 def _restore_blob(attempt: Path) -> str:
-    return (
-        f"mhsm security-domain restore-blob --attempt {quote(attempt)} "
-        "--azure-file AZURE-DOMAIN.json --officer OFFICER-1.crt OFFICER-1.key "
-        "--officer OFFICER-2.crt OFFICER-2.key --output blob.json"
+    return command(
+        "mhsm security-domain restore-blob --attempt {} --azure-file AZURE-DOMAIN.json "
+        "--officer OFFICER-1.crt OFFICER-1.key --officer OFFICER-2.crt OFFICER-2.key --output blob.json",
+        attempt,
     )

@@ -21,7 +21,6 @@ from hsm_pool.cli.common.lazy import LazyGroup
 from hsm_pool.cli.common.options import EXISTING_FILE, data_directory_option, json_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import failure_of
-from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.cli.security_domain import token_uri
 from hsm_pool.cli.security_domain.officer_keys import (
@@ -29,6 +28,7 @@ from hsm_pool.cli.security_domain.officer_keys import (
     password_file_option,
 )
 from hsm_pool.client import audit_calls
+from hsm_pool.client.command_lines import command, words
 from hsm_pool.client.connection import Connection, NoConnection, load_connection
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.files.atomic_write import fsync_path
@@ -217,13 +217,13 @@ def _run(
         left_open = [
             index for index, attempt in _active_attempts(connection).items() if before.get(index) != attempt
         ]
-    next_steps = [f"mhsm ceremony verify {quote(output_file)} --ca-file {quote(connection.client_ca_file)}"]
+    next_steps = [command("mhsm ceremony verify {} --ca-file {}", output_file, connection.client_ca_file)]
     for index in left_open:
         next_steps += [
             "to finish it by hand, see what is missing:",
             "mhsm security-domain status",
             "to discard its shares:",
-            f"mhsm security-domain cancel --partition {index}",
+            command("mhsm security-domain cancel --partition {}", index),
         ]
     report(
         {
@@ -324,8 +324,8 @@ def verify(
         text=lines,
     )
     if lacks_root:
-        command = ["mhsm", "ceremony", "verify", str(transcript_file), *(f"--file={path}" for path in files)]
-        trust_roots.fail_without_root(command, "--ca-file", CLIENT_CA)
+        again = words("mhsm ceremony verify {} --file {}", transcript_file, files)
+        trust_roots.fail_without_root(again, "--ca-file", CLIENT_CA)
 
 
 def _verify(transcript_file: Path, ca_file: Path | None, hint: str = "") -> verification.Verified:
@@ -376,7 +376,7 @@ def _refuse_used_name(output_file: Path) -> None:
     if journal.exists():
         fail(
             f"{journal} exists: a ceremony with this name is unfinished or in progress",
-            f"mhsm ceremony verify {quote(output_file)}\nchoose another name and keep the journal",
+            command("mhsm ceremony verify {}\nchoose another name and keep the journal", output_file),
         )
 
 

@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from hsm_pool.cli.common.exit_codes import LOCKED, fail
-from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.common.terminal import warn
+from hsm_pool.client.command_lines import command, words
 from hsm_pool.client.waiting import attempts
 from hsm_pool.errors import MHSMError
 from hsm_pool.limits import PARTITIONS
@@ -19,7 +19,7 @@ from mhsm.security_domain.v1 import security_domain_pb2
 if TYPE_CHECKING:
     from hsm_pool.client.pool import Pool
 
-ATTEMPT_FILE, DOMAIN_FILE, OFFICER_KEY = "ATTEMPT.json", "SECURITY-DOMAIN.json", "OFFICER.key"
+ATTEMPT_FILE, DOMAIN_FILE, OFFICER_KEY = words("ATTEMPT.json SECURITY-DOMAIN.json OFFICER.key")
 """Placeholders for unknown file names in suggested commands."""
 _UNLOCKED_SECONDS = 10.0
 """How long to wait for an unlocked partition to serve requests. If it does not, ``mhsm status`` shows why."""
@@ -42,7 +42,7 @@ def untested_officers(ceremony: security_domain_pb2.Ceremony) -> list[str]:
 def next_command(ceremony: security_domain_pb2.Ceremony) -> str:
     """Return the command to suggest as the next step of a ceremony, with placeholders for the file names."""
     if ceremony.superseded:
-        return f"mhsm security-domain cancel --partition {ceremony.partition_index}"
+        return command("mhsm security-domain cancel --partition {}", ceremony.partition_index)
     if not ceremony.required:
         return "mhsm security-domain restore-blob --help\nmhsm security-domain upload --help"
     if ceremony.HasField("disk") and ceremony.accepted == ceremony.required:
@@ -53,15 +53,17 @@ def next_command(ceremony: security_domain_pb2.Ceremony) -> str:
 
 
 def fetch_file(partition: int) -> str:
-    return f"mhsm security-domain fetch-file --partition {partition} --output FILE"
+    return command("mhsm security-domain fetch-file --partition {} --output FILE", partition)
 
 
 def submit_share(
     attempt: Path | str = ATTEMPT_FILE, domain_file: Path | str = DOMAIN_FILE, key: Path | str = OFFICER_KEY
 ) -> str:
-    return (
-        f"mhsm security-domain submit-share --attempt {quote(attempt)} "
-        f"--security-domain {quote(domain_file)} --officer-key {quote(key)}"
+    return command(
+        "mhsm security-domain submit-share --attempt {} --security-domain {} --officer-key {}",
+        attempt,
+        domain_file,
+        key,
     )
 
 
@@ -72,9 +74,11 @@ def officer_key(certificates: Sequence[Path]) -> Path | str:
 
 
 def download_command(certificates: Iterable[Path], required: int) -> str:
-    return (
-        f"mhsm security-domain download --required {required} --output security-domain.json "
-        "--attempt-output activation.json " + " ".join(f"--officer {quote(path)}" for path in certificates)
+    return command(
+        "mhsm security-domain download --required {} --output security-domain.json "
+        "--attempt-output activation.json --officer {}",
+        required,
+        list(certificates),
     )
 
 
@@ -101,16 +105,19 @@ def await_unlocked(pool: Pool, ceremony: security_domain_pb2.Ceremony) -> None:
             following = (index + 1) % PARTITIONS
             fail(
                 f"the quorum is complete, but partition {index} may not serve: {status.state_reason}",
-                "unlock the pool at another partition\n"
-                f"mhsm security-domain init-recovery --partition {following} --output attempt.json\n"
-                "if all partitions are quarantined, see mhsm help recovery",
+                command(
+                    "unlock the pool at another partition\n"
+                    "mhsm security-domain init-recovery --partition {} --output attempt.json\n"
+                    "if all partitions are quarantined, see mhsm help recovery",
+                    following,
+                ),
                 LOCKED,
             )
     if status.state == enclave_pb2.PARTITION_STATE_DRAINED:  # and no controller has resumed it meanwhile
         fail(
             f"the quorum is complete, but partition {index} is drained: it serves no clients and sends no "
             "keys to the other partitions",
-            f"mhsm-fabric resume {index}",
+            command("mhsm-fabric resume {}", index),
             LOCKED,
         )
 

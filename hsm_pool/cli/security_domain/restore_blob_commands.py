@@ -18,7 +18,6 @@ from hsm_pool.cli.common.file_kinds import FileKind, reject_other_kind
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import errors_for_file, read_json
 from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, CommonOptions, common_options
-from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.cli.security_domain.attempts import (
     attempt_option,
@@ -50,6 +49,7 @@ from hsm_pool.cli.security_domain.officer_keys import (
     password_file_option,
 )
 from hsm_pool.cli.security_domain.token_uri import TokenUri
+from hsm_pool.client.command_lines import command
 from hsm_pool.errors import InvalidField
 from security_domain import container
 from security_domain.azure import document as azure_document
@@ -136,8 +136,9 @@ def restore_blob(
     common.report(
         {"output": str(output)},
         text=f"wrote {output}: the security domain, encrypted to the exchange certificate",
-        next_steps=f"mhsm security-domain upload --restore-blob {quote(output)} "
-        f"--attempt {quote(attempt_file)}",
+        next_steps=command(
+            "mhsm security-domain upload --restore-blob {} --attempt {}", output, attempt_file
+        ),
     )
 
 
@@ -236,8 +237,12 @@ def _reject_native_file(path: Path, content: bytes, partition: int) -> None:
         return
     fail(
         f"{path} is a security-domain file in the simulator's own format, which needs no restore blob",
-        "start the recovery again with this file; then a quorum of officers submit their shares\n"
-        f"mhsm security-domain cancel --partition {partition}\n"
-        f"mhsm security-domain upload --security-domain {quote(path)} "
-        f"--attempt-output new-attempt.json\n{submit_share(Path('new-attempt.json'), path)}",
+        command(
+            "start the recovery again with this file; then a quorum of officers submit their shares\n"
+            "mhsm security-domain cancel --partition {}\n"
+            "mhsm security-domain upload --security-domain {} --attempt-output new-attempt.json",
+            partition,
+            path,
+        )
+        + f"\n{submit_share(Path('new-attempt.json'), path)}",
     )

@@ -16,7 +16,6 @@ from hsm_pool.cli.common.input_files import errors_for_file, read_json
 from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, CommonOptions, common_options
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.prompts import confirmed
-from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.cli.security_domain import ceremony_progress, recovered_disk
 from hsm_pool.cli.security_domain.attempts import (
@@ -44,6 +43,7 @@ from hsm_pool.cli.security_domain.officer_keys import (
     find_key,
     password_file_option,
 )
+from hsm_pool.client.command_lines import command, with_option
 from hsm_pool.client.connection import NoConnection
 from hsm_pool.errors import EvidenceRefused, MHSMError, ShareRefused
 from mhsm.security_domain.v1 import security_domain_pb2
@@ -68,7 +68,7 @@ _FIRMWARE_CLAIMS = frozenset({"mhsm.measurement", "mhsm.security_version"})
 _DOMAIN_FILE_HINT = "--security-domain is the file that download or fetch-file wrote"
 _RIGHT_FILE = (
     "use the file of the officers who must submit now: --security-domain\n"
-    "mhsm security-domain fetch-file --partition {partition} --output FILE"
+    "mhsm security-domain fetch-file --partition {} --output FILE"
 )
 
 
@@ -168,8 +168,9 @@ def submit_share(
         common.report(
             {"output": str(output)},
             text=f"wrote {output}: the share, encrypted to the exchange key and signed",
-            next_steps=f"mhsm security-domain submit-share --attempt {quote(attempt_file)} "
-            f"--submission {quote(output)}",
+            next_steps=command(
+                "mhsm security-domain submit-share --attempt {} --submission {}", attempt_file, output
+            ),
         )
         return
     with common.connect() as pool, explain_if_complete(attempt):
@@ -183,14 +184,14 @@ def submit_share(
         ceremony_progress.await_unlocked(pool, ceremony)
         ceremony_progress.await_handover(pool, ceremony)
     if submission_file:
-        next_steps = (
-            f"mhsm security-domain submit-share --attempt {quote(attempt_file)} --submission SUBMISSION"
+        next_steps = command(
+            "mhsm security-domain submit-share --attempt {} --submission SUBMISSION", attempt_file
         )
     else:
         next_steps = ceremony_progress.submit_share(attempt_file, domain_file or "")
         next_steps += " --officer-certificate OFFICER.crt" if certificate_file else ""
         for option, root in (("--platform-root", trust.platform_root), ("--owner-root", trust.owner_root)):
-            next_steps += f" {option} {quote(root)}" if root else ""
+            next_steps = with_option(next_steps, option, root) if root else next_steps
     _report_progress(ceremony, common.as_json, next_steps)
 
 
@@ -235,7 +236,7 @@ def _make_submission(
             f"{domain_file} belongs to another pool or generation than this attempt; {key_file} was not "
             "opened",
             "if it is the right file, the attempt file was altered: get it again from the administrator\n"
-            + _RIGHT_FILE.format(partition=attempt.partition),
+            + command(_RIGHT_FILE, attempt.partition),
             QUORUM,
         )
     wrong_key = Failure(

@@ -15,8 +15,8 @@ from hsm_pool.cli.common.lazy import LazyGroup
 from hsm_pool.cli.common.options import Decorator, collect, combine, directory_options, yes_option
 from hsm_pool.cli.common.output import format_count, report
 from hsm_pool.cli.common.prompts import confirmed
-from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.common.terminal import echo
+from hsm_pool.client.command_lines import command, quote
 from hsm_pool.client.region_files import FIRMWARE_FLOOR, SECURITY_DOMAIN
 from hsm_pool.client.region_pair import WAIT_SECONDS, LostChanges, Status
 from hsm_pool.cloud.region_controls import Regions
@@ -55,7 +55,7 @@ def region_group() -> None:
 
 
 def _add_command(
-    command: str, summary: str, method: Callable[..., Any], *parameters: Decorator, prompt: str = ""
+    name: str, summary: str, method: Callable[..., Any], *parameters: Decorator, prompt: str = ""
 ) -> None:
     """Add a command that calls a method of Regions, and then shows the status."""
 
@@ -66,7 +66,7 @@ def _add_command(
 
         regions = Regions(options.data_dir, timeout_seconds=options.timeout, on_progress=on_progress)
         arguments = [value for value in (options.name, options.duration) if value is not None]
-        retry = " ".join(["mhsm region", command, *map(quote, arguments), "--yes"])
+        retry = command("mhsm region {} {} --yes", name, arguments)
         if prompt and not options.yes and not confirmed(prompt.format(name=options.name), retry):
             fail("nothing was done")
         result = method(regions, *arguments)
@@ -81,7 +81,7 @@ def _add_command(
             lines[1:1] = [_LOST_WARNINGS[change] for change in result.pending]
         report(document, as_json=options.as_json, text=lines, next_steps=next_steps(status))
 
-    register = region_group.command(command, help=inspect.getdoc(method), short_help=summary)
+    register = region_group.command(name, help=inspect.getdoc(method), short_help=summary)
     register(combine(*parameters, _TIMEOUT, directory_options, collect("options", _Options))(run))
 
 

@@ -24,8 +24,8 @@ from hsm_pool.cli.common.options import (
 )
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
-from hsm_pool.cli.common.suggestions import given_data_directory, quote
 from hsm_pool.cli.common.terminal import echo, warn
+from hsm_pool.client.command_lines import command
 from hsm_pool.client.waiting import attempts
 from hsm_pool.common import timestamps
 from hsm_pool.common.files.file_locks import try_lock
@@ -135,20 +135,18 @@ def _pools_repository(data_dir: Path) -> Path:
     from hsm_pool.node.provisioning.pool_firmware import repository_of
     from hsm_pool.tools.development import development_firmware
 
-    option = given_data_directory()
     if not pool_files.is_pool(data_dir) or not (data_dir / "nodes").is_dir():
         raise click.UsageError(f"{data_dir} has no nodes of a pool: pass --repository or --data-dir")
     repository = repository_of(data_dir)
     if repository is None and development_firmware.is_available(development_firmware.primary_of(data_dir)):
-        fail("the pool has no firmware repository yet", f"mhsm firmware release{option}")
+        fail("the pool has no firmware repository yet", "mhsm firmware release")
     if repository is None and pool_files.pool_settings(data_dir)["format"] == pool_files.MACHINE_FORMAT:
         fail("this machine has no firmware repository; all three need the same one", "mhsm help machines")
     if repository is None:
         fail(
             "the pool has no firmware repository; without development officers, its owner must add one",
             "mhsm firmware new-repository --output repository --keys-output keys\n"
-            f"mhsm down{option}\nmhsm up --firmware-repository repository{option}\n"
-            f"mhsm firmware release --keys keys{option}",
+            "mhsm down\nmhsm up --firmware-repository repository\nmhsm firmware release --keys keys",
         )
     if not repository.is_dir():
         fail(f"the pool's firmware repository {repository} is missing", "restore it, or pass --repository")
@@ -197,8 +195,9 @@ def new_repository(output: Path, keys_output: Path, as_json: bool) -> None:
         {"repository": str(output), "keys": str(keys_output)},
         as_json=as_json,
         text=f"created {output}; keep the keys in {keys_output} apart from each other and offline",
-        next_steps=f"mhsm up --firmware-repository {quote(output)}\n"
-        f"mhsm firmware release --keys {quote(keys_output)}",
+        next_steps=command(
+            "mhsm up --firmware-repository {}\nmhsm firmware release --keys {}", output, keys_output
+        ),
     )
 
 
@@ -242,7 +241,9 @@ def build(version: int, security_version: int, sources: Path | None, output: Pat
             f"wrote {output}: version {version}, security version {security_version}",
             *_measurement_lines(measurement),
         ],
-        next_steps=f"mhsm firmware publish --image {quote(output)} --repository DIRECTORY --keys DIRECTORY",
+        next_steps=command(
+            "mhsm firmware publish --image {} --repository DIRECTORY --keys DIRECTORY", output
+        ),
     )
 
 
@@ -290,9 +291,8 @@ def _report_published(published: Published, repository: Path, data_dir: Path, *,
     from hsm_pool.node.process_control.process_facts import supervisor_process_id
 
     manifest = published.manifest
-    option = given_data_directory()
     is_stopped = (data_dir / "nodes").is_dir() and supervisor_process_id(data_dir) is None
-    start = f"mhsm up{option}\n" if is_stopped else ""
+    start = "mhsm up\n" if is_stopped else ""
     report(
         {
             "version": manifest.version,
@@ -302,7 +302,7 @@ def _report_published(published: Published, repository: Path, data_dir: Path, *,
         },
         as_json=as_json,
         text=[f"published version {manifest.version}", *_measurement_lines(published.measurement)],
-        next_steps=f"{start}mhsm-fabric patch {quote(manifest.version)}{option}",
+        next_steps=start + command("mhsm-fabric patch {}", manifest.version),
     )
 
 
@@ -363,15 +363,17 @@ def _report_renewed(repo: Repository, repository: Path, renewed: list[str], *, a
     for role in soon:
         verb = "expired" if ends[role] <= datetime.now(UTC) else "expires"
         warn(f"the {role} {verb} on {ends[role]:%Y-%m-%d}: renew it with its keys")
-    command = "renew-root" if "root" in soon else "renew"
+    renew = command(
+        "mhsm firmware {} --repository {} --keys DIRECTORY",
+        "renew-root" if "root" in soon else "renew",
+        repository,
+    )
     times = _expiry_times(repo)
     report(
         {"renewed": renewed, "ends": times},
         as_json=as_json,
         text=[f"{role}: until {end}{' (renewed)' * (role in renewed)}" for role, end in times.items()],
-        next_steps=f"mhsm firmware {command} --repository {quote(repository)} --keys DIRECTORY"
-        if soon
-        else "",
+        next_steps=renew if soon else "",
     )
 
 

@@ -18,6 +18,7 @@ from hsm_pool.cli.common.lazy import LazyGroup
 from hsm_pool.cli.common.options import data_directory_option, directory_options
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
+from hsm_pool.client.command_lines import quote
 from hsm_pool.client.connection import Connection, NoClient, load_running
 from hsm_pool.common.process import interpreter
 
@@ -186,7 +187,7 @@ def setup(
         "PKCS11_PIN_FILE": str(pins.path_of(home, pins.DEVELOPMENT_CLIENT)),
     }
     serves = await_server(_socket(connection, path), _START_SECONDS)
-    exports = [f"export {name}={shlex.quote(value)}" for name, value in found.items() if value]
+    exports = [f"export {name}={quote(value)}" for name, value in found.items() if value]
     report(
         found | ({"module_file": str(module_file)} if module_file else {}),
         as_json=as_json,

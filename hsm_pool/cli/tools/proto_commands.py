@@ -12,7 +12,7 @@ from hsm_pool.cli.common.lazy import LazyGroup
 from hsm_pool.cli.common.options import json_option, output_directory_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
-from hsm_pool.cli.common.suggestions import quote
+from hsm_pool.client.command_lines import command
 
 
 @click.group("proto", cls=LazyGroup)
@@ -48,5 +48,5 @@ def export(output_dir: Path, as_json: bool) -> None:
         {"output_dir": str(output_dir), "files": own, "imports": [n for n in sources if n not in own]},
         as_json=as_json,
         text=f"wrote {len(sources)} .proto files to {output_dir}",
-        next_steps=f"protoc -I {quote(output_dir)} --go_out=. mhsm/keys/v1/keys.proto",
+        next_steps=command("protoc -I {} --go_out=. mhsm/keys/v1/keys.proto", output_dir),
     )

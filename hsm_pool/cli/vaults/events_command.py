@@ -12,8 +12,10 @@ from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.input_files import read_token
 from hsm_pool.cli.common.options import EXISTING_FILE, directory_options
 from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.suggestions import with_pool_options
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.client.azure.vault_events import Event, EventReader, EventsUnavailable
+from hsm_pool.client.command_lines import command
 from hsm_pool.client.connection import load_connection
 from hsm_pool.limits import TOKEN_BYTES_MAX
 
@@ -52,7 +54,8 @@ def _run(reader: EventReader, vault: str, *, follow: bool, stop: bool, as_json: 
     reader.watch()
     found = _read(reader, 0)
     if not found and not as_json:
-        echo(f"no events yet: vault {vault} is watched until you run mhsm events {vault} --stop", err=True)
+        end = with_pool_options(command("mhsm events {} --stop", vault))
+        echo(f"no events yet: vault {vault} is watched until you run {end}", err=True)
     if as_json and not follow:
         report({"events": found, "lost": reader.lost}, as_json=True, text="")
         return

@@ -13,8 +13,8 @@ from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import read_bounded
 from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, CommonOptions, request_id_option, yes_option
 from hsm_pool.cli.common.prompts import confirm_by_name
-from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.vaults.vault_objects import document, in_vault, plain_name, resource_name
+from hsm_pool.client.command_lines import command
 from hsm_pool.limits import KEY_BACKUP_BYTES_MAX
 
 if TYPE_CHECKING:
@@ -90,7 +90,7 @@ def _add_soft_delete(group: click.Group, kind: ObjectType) -> None:
     def delete(name: str, vault: str, request_id: str, common: CommonOptions) -> None:
         with common.connect() as pool:
             deleted = kind.methods(pool).delete(kind.resource(vault, name), request_id)
-        _show_deleted(kind, [deleted], common, f"mhsm {word} recover {quote(name)}")
+        _show_deleted(kind, [deleted], common, command("mhsm {} recover {}", word, name))
 
     @group.command("list-deleted", help=kind.help["list-deleted"])
     @in_vault
@@ -110,7 +110,7 @@ def _add_soft_delete(group: click.Group, kind: ObjectType) -> None:
             recovered,
             common,
             f"recovered {recovered.name}",
-            f"mhsm {word} {quote(kind.show_command)} {quote(name)}",
+            command("mhsm {} {} {}", word, kind.show_command, name),
         )
 
     @group.command("purge", help=f"Permanently delete a soft-deleted {word}.")
@@ -120,10 +120,10 @@ def _add_soft_delete(group: click.Group, kind: ObjectType) -> None:
     @in_vault
     def purge(name: str, vault: str, yes: bool, request_id: str, common: CommonOptions) -> None:
         if not yes:
-            confirm_by_name(kind.purge_question, name, f"mhsm {word} purge {quote(name)} --yes")
+            confirm_by_name(kind.purge_question, name, command("mhsm {} purge {} --yes", word, name))
         with common.connect() as pool:
             kind.methods(pool).purge(kind.resource(vault, name), request_id)
-        next_steps = f"mhsm {word} list"
+        next_steps = command("mhsm {} list", word)
         common.report({"purged": name}, text=f"purged {name}", next_steps=next_steps)
 
 
@@ -138,7 +138,7 @@ def _add_backup(group: click.Group, kind: ObjectType) -> None:
         refuse_existing(output)
         with common.connect() as pool:
             write_new(output, kind.methods(pool).backup(kind.resource(vault, name)))
-        text, next_steps = f"wrote {output}", f"mhsm {word} restore --file {quote(output)}"
+        text, next_steps = f"wrote {output}", command("mhsm {} restore --file {}", word, output)
         common.report({"output": str(output)}, text=text, next_steps=next_steps)
 
     @group.command("restore", help="Restore a backup into any vault of the pool.")
@@ -149,7 +149,7 @@ def _add_backup(group: click.Group, kind: ObjectType) -> None:
         blob = read_bounded(file, KEY_BACKUP_BYTES_MAX)
         with common.connect() as pool:
             restored = kind.methods(pool).restore(vault, blob, request_id)
-        kind.show(restored, common, f"restored {restored.name}", f"mhsm {word} list")
+        kind.show(restored, common, f"restored {restored.name}", command("mhsm {} list", word))
 
 
 def _show_deleted(kind: ObjectType, deleted: list[Any], common: CommonOptions, next_steps: str) -> None:

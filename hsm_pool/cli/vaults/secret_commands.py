@@ -16,7 +16,6 @@ from hsm_pool.cli.common.input_files import read_text
 from hsm_pool.cli.common.lazy import Deferred, LazyGroup, Sections
 from hsm_pool.cli.common.options import NEW_FILE, CommonOptions, combine, request_id_option
 from hsm_pool.cli.common.output import is_unreadable
-from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.common.terminal import write_exact
 from hsm_pool.cli.vaults.object_commands import ClientMethods, ObjectType, add_object_commands
 from hsm_pool.cli.vaults.vault_objects import (
@@ -27,6 +26,7 @@ from hsm_pool.cli.vaults.vault_objects import (
     version_of,
     version_option,
 )
+from hsm_pool.client.command_lines import command
 from hsm_pool.common.azure.secret_properties import PROPERTIES, property_values
 from hsm_pool.limits import SECRET_BYTES_MAX
 
@@ -110,7 +110,7 @@ def set_(
             request_id=request_id,
             **properties,
         )
-    _report(created, common, f"set {created.name}", f"mhsm secret get {quote(name)}")
+    _report(created, common, f"set {created.name}", command("mhsm secret get {}", name))
 
 
 @secret_group.command("get")

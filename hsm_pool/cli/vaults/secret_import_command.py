@@ -12,9 +12,10 @@ from hsm_pool.cli.common.options import CommonOptions, request_id_option
 from hsm_pool.cli.common.plain_table import align
 from hsm_pool.cli.common.progress import progress_bars
 from hsm_pool.cli.common.runner import failure_of
-from hsm_pool.cli.common.suggestions import hint_lines, quote
+from hsm_pool.cli.common.suggestions import hint_lines
 from hsm_pool.cli.common.terminal import warn
 from hsm_pool.cli.vaults.vault_objects import in_vault, plain_name, version_of
+from hsm_pool.client.command_lines import command
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import KeySoftDeleted, ManagedByCertificate, MHSMError, PermissionDenied
 from hsm_pool.seed import mistakes, secret_files
@@ -93,7 +94,7 @@ def import_(
     common.report(
         {"vault": vault, "format": file_format, "dry_run": dry_run, "secrets": secrets},
         text=[f"{'would import' if dry_run else 'imported'} {count} into {vault}", *align(rows)],
-        next_steps="" if dry_run else f"mhsm secret get {quote(entries[0].name)}",
+        next_steps="" if dry_run else command("mhsm secret get {}", entries[0].name),
     )
 
 

@@ -9,8 +9,9 @@ import click
 from hsm_pool.cli.common.lazy import Deferred, LazyGroup, Sections
 from hsm_pool.cli.common.options import CommonOptions, as_administrator, request_id_option, yes_option
 from hsm_pool.cli.common.prompts import confirm_by_name
-from hsm_pool.cli.common.suggestions import quote
+from hsm_pool.cli.common.suggestions import with_pool_options
 from hsm_pool.cli.vaults.vault_objects import document
+from hsm_pool.client.command_lines import command
 from hsm_pool.client.connection import load_connection
 from hsm_pool.common.azure import azure_hosts
 from hsm_pool.limits import RECOVERABLE_DAYS_MAX, RECOVERABLE_DAYS_MIN
@@ -87,8 +88,8 @@ def create(
             uses_access_policies=access_policies,
             request_id=request_id,
         )
-    option = f" --vault {quote(created.name)}"
-    next_steps = f'eval "$(mhsm env{option})"\nmhsm secret set NAME{option} --file FILE'
+    env = with_pool_options(command("mhsm env --vault {}", created.name))
+    next_steps = f'eval "$({env})"\n' + command("mhsm secret set NAME --vault {} --file FILE", created.name)
     if pool.connection.gateway:
         azure_url = azure_hosts.vault_url(created.name)
         if _document(created, common)["url"] != azure_url:
@@ -118,7 +119,7 @@ def show(name: str, common: CommonOptions) -> None:
     """Show a vault, even if it is soft-deleted."""
     with common.connect() as pool:
         vault = pool.get_vault(name)
-    next_steps = "" if vault.HasField("deleted_time") else f"mhsm secret list --vault {quote(vault.name)}"
+    next_steps = "" if vault.HasField("deleted_time") else command("mhsm secret list --vault {}", vault.name)
     _report(vault, common, vault.name, next_steps)
 
 
@@ -160,7 +161,7 @@ def update(
             allowed_networks=networks if networks or allow_all_networks else None,
             request_id=request_id,
         )
-    _report(changed, common, f"changed {changed.name}", f"mhsm vault show {quote(changed.name)}")
+    _report(changed, common, f"changed {changed.name}", command("mhsm vault show {}", changed.name))
 
 
 @vault_group.command("set-policy")
@@ -186,11 +187,11 @@ def set_policy(
     with common.connect() as pool:
         changed = pool.update_vault(name, access_policies={assignee: permissions}, request_id=request_id)
     what = f"may do {', '.join(permissions)}" if permissions else "has no policy"
-    text, next_steps = f"{assignee} {what} in {changed.name}", f"mhsm vault show {quote(changed.name)}"
+    text, next_steps = f"{assignee} {what} in {changed.name}", command("mhsm vault show {}", changed.name)
     if not changed.uses_access_policies:
         text = f"stored, but without effect: {changed.name} uses RBAC"
-        next_steps = (
-            f"mhsm vault update {quote(changed.name)} --access-policies\nmhsm role assignment create --help"
+        next_steps = command(
+            "mhsm vault update {} --access-policies\nmhsm role assignment create --help", changed.name
         )
     _report(changed, common, text, next_steps)
 
@@ -203,7 +204,7 @@ def delete(name: str, request_id: str, common: CommonOptions) -> None:
     """Soft-delete a vault with all it holds."""
     with common.connect() as pool:
         deleted = pool.delete_vault(name, request_id)
-    _report(deleted, common, f"deleted {deleted.name}", f"mhsm vault recover {quote(deleted.name)}")
+    _report(deleted, common, f"deleted {deleted.name}", command("mhsm vault recover {}", deleted.name))
 
 
 @vault_group.command("recover")
@@ -214,7 +215,7 @@ def recover(name: str, request_id: str, common: CommonOptions) -> None:
     """Recover a soft-deleted vault."""
     with common.connect() as pool:
         recovered = pool.recover_deleted_vault(name, request_id)
-    _report(recovered, common, f"recovered {recovered.name}", f"mhsm vault show {quote(recovered.name)}")
+    _report(recovered, common, f"recovered {recovered.name}", command("mhsm vault show {}", recovered.name))
 
 
 @vault_group.command("failover")
@@ -228,7 +229,7 @@ def failover(name: str, request_id: str, common: CommonOptions) -> None:
     common.report(
         {"name": name, "failed_over": True},
         text=f"failed over {name}: it is read-only",
-        next_steps=f"mhsm vault failback {quote(name)}",
+        next_steps=command("mhsm vault failback {}", name),
     )
 
 
@@ -253,7 +254,7 @@ def purge(name: str, yes: bool, request_id: str, common: CommonOptions) -> None:
     """Destroy a soft-deleted vault and all it holds."""
     prompt = "type the vault's name to destroy it permanently"
     if not yes:
-        confirm_by_name(prompt, name, f"mhsm vault purge {quote(name)} --yes")
+        confirm_by_name(prompt, name, command("mhsm vault purge {} --yes", name))
     with common.connect() as pool:
         pool.purge_deleted_vault(name, request_id)
     common.report({"purged": name}, text=f"purged {name}", next_steps="mhsm vault list")

@@ -13,6 +13,7 @@ from asn1crypto import parser
 
 from hsm_pool import limits
 from hsm_pool.client import real_clock
+from hsm_pool.client.command_lines import command
 from hsm_pool.client.connection import ClientIdentity, Connection, NoClient, NotAClientDirectory
 from hsm_pool.client.errors import PoolUnreachable
 from hsm_pool.common.network import keepalive
@@ -114,8 +115,8 @@ def reject_expired(
     expiry = _expiry(certificate_pem)
     if expiry and expiry.timestamp() < real_clock.time():
         raise error(
-            f"the certificate of client/{client} expired on {expiry:%Y-%m-%d}; "
-            f"renew it with: mhsm client renew {client}",
+            f"the certificate of client/{client} expired on {expiry:%Y-%m-%d}; renew it with: "
+            + command("mhsm client renew {}", client),
             expired_client=client,
         )
 

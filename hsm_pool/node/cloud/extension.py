@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final, Literal
 
 from hsm_pool.client import region_files
+from hsm_pool.client.command_lines import command
 from hsm_pool.client.region_files import LinkReport, Observation, RegionFiles
 from hsm_pool.cloud.resource_manager import state
 from hsm_pool.cloud.routing.routes import HsmRoute, RegionRoute
@@ -234,7 +235,7 @@ class Extension:
             return ""
         obstacle = "delivering the region's changes"
         if report.failure:
-            obstacle += f" ({report.failure}); to discard them, run: mhsm region lose {name}"
+            obstacle += f" ({report.failure}); to discard them, run: " + command("mhsm region lose {}", name)
         return obstacle
 
     def delete(self) -> None:

@@ -18,6 +18,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
+from hsm_pool.client.command_lines import command
 from hsm_pool.common.files.atomic_write import create_directories, publish
 from hsm_pool.node.etcd.etcd_binary import EtcdUnusable, usable_version, user_binary
 
@@ -87,15 +88,16 @@ def manual_steps() -> str:
     """Return the ways to get etcd on this machine if :func:`fetch` fails, one step on each line."""
     steps = []
     with suppress(OSError):
-        if command := _INSTALL_COMMANDS.get(platform.freedesktop_os_release()["ID"]):
-            steps.append(f"as root, install your distribution's package: {command}")
+        if install := _INSTALL_COMMANDS.get(platform.freedesktop_os_release()["ID"]):
+            steps.append(f"as root, install your distribution's package: {install}")
     if architecture := _RELEASE_ARCHITECTURES.get(platform.machine()):
         url = f"https://github.com/etcd-io/etcd/releases/download/{RELEASE}"
         archive = f"etcd-{RELEASE}-linux-{architecture}.tar.gz"
         steps += [
             f"without root, these commands verify etcd's own release and unpack it as {user_binary()}:",
             f"curl -fL -O {url}/{archive} -O {url}/SHA256SUMS",
-            f"mhsm setup --package {archive} --sha256 \"$(grep '{archive}$' SHA256SUMS | cut -c1-64)\"",
+            command("mhsm setup --package {}", archive)
+            + f" --sha256 \"$(grep '{archive}$' SHA256SUMS | cut -c1-64)\"",
         ]
     steps.append("or install Go and run mhsm setup --build, or put etcd 3.4 or newer on the PATH")
     return "\n".join(steps)

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import os
-import shlex
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from hsm_pool.client.command_lines import command, join, words
 from hsm_pool.common.azure import shared_files
 from hsm_pool.common.files import spare_files
 from hsm_pool.data_directory import nested_pools, node_settings
@@ -88,7 +88,7 @@ class Damage(NamedTuple):
     def remedy(self) -> str:
         """One hint or command per line."""
         if self.recovery is Recovery.REBUILT:
-            return f"mhsm-fabric replace {table.node_of(self.name)}"
+            return command("mhsm-fabric replace {}", table.node_of(self.name))
         if self.can_be_given_up:
             return remedies([self])
         return self.advice
@@ -106,7 +106,7 @@ def remedies(found: Sequence[Damage], accepted: Iterable[Path] = ()) -> str:
     lines = [each.advice if each.can_be_given_up else each.remedy for each in found]
     if lost := [each for each in found if each.can_be_given_up]:
         lines.append(f"without a copy, this command {describe_losses(lost)}:")
-        lines.append(shlex.join(accept_command([*accepted, *(each.path for each in lost)])))
+        lines.append(join(accept_command([*accepted, *(each.path for each in lost)])))
     return "\n".join(dict.fromkeys(lines))
 
 
@@ -115,7 +115,7 @@ def describe_losses(lost: Iterable[Damage]) -> str:
 
 
 def accept_command(paths: Iterable[Path]) -> tuple[str, ...]:
-    return ("mhsm", "up", *(word for path in paths for word in ("--accept-loss", str(path))))
+    return words("mhsm up --accept-loss {}", list(paths))
 
 
 def find(directory: Path, pool: dict[str, Any], prefix: str = "") -> list[Damage]:

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from hsm_pool.client.command_lines import words
 from hsm_pool.common.health.node_condition import NodeCondition, ObstacleKind
 from hsm_pool.status.checks import repairs
-from hsm_pool.status.findings import Code, Finding, Manual, Step, words
+from hsm_pool.status.findings import Code, Finding, Manual, Step
 from hsm_pool.status.observations import Observations
 
 _REMEDIES: Final[dict[str, tuple[str, Manual]]] = {
@@ -29,7 +30,7 @@ _REMEDIES: Final[dict[str, tuple[str, Manual]]] = {
 
 def in_progress(observed: Observations) -> Iterator[Finding]:
     if observed.health.auto_heal == "REPAIRING":
-        step = repairs.fabric(observed, "status --watch", manual=Manual.WAIT)
+        step = repairs.fabric(observed, words("mhsm-fabric status --watch"), manual=Manual.WAIT)
         message = "the fabric controller is replacing a node"
         yield Finding(Code.REPAIR_IN_PROGRESS, message, observed.node_effect, None, (step,))
 
@@ -38,8 +39,10 @@ def halted_repair(observed: Observations) -> Iterator[Finding]:
     if observed.health.auto_heal == "HALTED":
         retry = "remove the cause, and let the controller try again:"
         steps = (
-            repairs.fabric(observed, "status", "read why the repair has halted:", manual=Manual.REVIEW),
-            repairs.fabric(observed, "resume", retry, manual=Manual.REVIEW),
+            repairs.fabric(
+                observed, words("mhsm-fabric status"), "read why the repair has halted:", manual=Manual.REVIEW
+            ),
+            repairs.fabric(observed, words("mhsm-fabric resume"), retry, manual=Manual.REVIEW),
         )
         yield Finding(Code.REPAIR_HALTED, "an automatic repair has halted", observed.node_effect, None, steps)
 
@@ -47,9 +50,15 @@ def halted_repair(observed: Observations) -> Iterator[Finding]:
 def halted_goal(observed: Observations) -> Iterator[Finding]:
     if observed.health.goal_halted:
         steps = (
-            repairs.fabric(observed, "status", "read why it has halted:", manual=Manual.REVIEW),
-            repairs.fabric(observed, "resume", "remove the cause, and continue:", manual=Manual.REVIEW),
-            repairs.fabric(observed, "halt --abandon", "or cancel it:", manual=Manual.REVIEW),
+            repairs.fabric(
+                observed, words("mhsm-fabric status"), "read why it has halted:", manual=Manual.REVIEW
+            ),
+            repairs.fabric(
+                observed, words("mhsm-fabric resume"), "remove the cause, and continue:", manual=Manual.REVIEW
+            ),
+            repairs.fabric(
+                observed, words("mhsm-fabric halt --abandon"), "or cancel it:", manual=Manual.REVIEW
+            ),
         )
         message = "a restart, patch or replacement has halted, so no automatic repair can start"
         yield Finding(Code.GOAL_HALTED, message, observed.node_effect, None, steps)
@@ -71,7 +80,7 @@ def obstacles(observed: Observations) -> Iterator[Finding]:
 def _remedy(observed: Observations, node: int, kind: str) -> Step:
     machine = observed.machine_of(node)
     if kind == ObstacleKind.AGENT_OUTDATED:
-        return Step(words(f"mhsm kill {node} --what agent"), "restart the node:", machine, manual=None)
+        return Step(words("mhsm kill {} --what agent", node), "restart the node:", machine, manual=None)
     text, manual = _REMEDIES.get(kind, ("remove that obstacle", Manual.REVIEW))
     return Step(text=text, machine=machine, manual=manual)
 

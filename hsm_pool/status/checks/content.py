@@ -6,10 +6,11 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final
 
+from hsm_pool.client.command_lines import words
 from hsm_pool.status import ceremonies, remedies, restores
 from hsm_pool.status.checks import repairs
 from hsm_pool.status.checks.partitions import decoder_steps
-from hsm_pool.status.findings import Code, Effect, Finding, Manual, Step, words
+from hsm_pool.status.findings import Code, Effect, Finding, Manual, Step
 from hsm_pool.status.observations import Observations
 
 

@@ -6,11 +6,12 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
+from hsm_pool.client.command_lines import words
 from hsm_pool.common.health.node_condition import NodeCondition
 from hsm_pool.errors import Cause
 from hsm_pool.status.checks import repairs
 from hsm_pool.status.checks.nodes import is_cut_off
-from hsm_pool.status.findings import Code, Effect, Finding, Manual, Step, words
+from hsm_pool.status.findings import Code, Effect, Finding, Manual, Step
 from hsm_pool.status.observations import Observations
 from hsm_pool.status.rows import PartitionStatus
 
@@ -75,7 +76,13 @@ def rolled_back_store(observed: Observations) -> Iterator[Finding]:
                 f"evidence. To accept the loss of the changes that only partition {node} has seen:"
             )
             steps = (
-                repairs.fabric(observed, f"replace {node} --yes", text, discards_data=True, manual=None),
+                repairs.fabric(
+                    observed,
+                    words("mhsm-fabric replace {} --yes", node),
+                    text,
+                    discards_data=True,
+                    manual=None,
+                ),
             )
     elif len(ahead) < len(observed.rows):
         loss = "its disk lacks any write that the other partitions have acknowledged since the rollback"

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from hsm_pool.client.command_lines import words
 from hsm_pool.common.health.member_health import MemberHealth
 from hsm_pool.status.checks import repairs
-from hsm_pool.status.findings import Code, Effect, Finding, Manual, Step, words
+from hsm_pool.status.findings import Code, Effect, Finding, Manual, Step
 from hsm_pool.status.observations import Observations
 
 _STOP_OTHER_CLUSTER: Final = Step(
@@ -58,18 +59,20 @@ def _steps(observed: Observations, node: int) -> tuple[Step, ...]:
         text = "a recovery keeps the writes of only one side, so recover each side in a pool of its own; "
         return repairs.disk_recovery(observed, (row.index for row in observed.rows), text)
     source = f"DATA_DIRECTORY/nodes/{node}" if observed.is_one_machine else f"DIRECTORY_OF_MACHINE_{node}"
-    if observed.health.has_external_store:  # the directory then supplies only the settings
-        source += " --recover-from ETCD_SNAPSHOT"
     keep = (
         f"to keep the writes of partition {node}, recover its disk in a separate pool. Copy the keys that "
         "only that pool has, and repeat its revocations here:"
     )
     discard = f"then replace the node, which discards the writes that only partition {node} has acknowledged:"
     return (
-        Step(
-            words(f"mhsm up --recover-from {source} --data-dir NEW_DIRECTORY"), keep, manual=Manual.OFFICERS
+        Step(repairs.recovery_here(observed, source), keep, manual=Manual.OFFICERS),
+        repairs.fabric(
+            observed,
+            words("mhsm-fabric replace {} --yes", node),
+            discard,
+            manual=Manual.REVIEW,
+            discards_data=True,
         ),
-        repairs.fabric(observed, f"replace {node} --yes", discard, manual=Manual.REVIEW, discards_data=True),
     )
 
 

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from hsm_pool.client.command_lines import words
 from hsm_pool.common.held_faults import Action
-from hsm_pool.status.findings import Code, Effect, Finding, Step, words
+from hsm_pool.status.findings import Code, Effect, Finding, Step
 from hsm_pool.status.observations import Observations
 
 

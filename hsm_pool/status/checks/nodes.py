@@ -7,12 +7,13 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final
 
+from hsm_pool.client.command_lines import words
 from hsm_pool.common.health.member_health import MemberHealth
 from hsm_pool.common.health.node_condition import NodeCondition
 from hsm_pool.common.network.probes import ConnectionFault
 from hsm_pool.node.files import damage, table, unusable
 from hsm_pool.status.checks import repairs
-from hsm_pool.status.findings import Code, Effect, Finding, Manual, Step, words
+from hsm_pool.status.findings import Code, Effect, Finding, Manual, Step
 from hsm_pool.status.observations import Observations, PausedProcess
 from hsm_pool.status.process_failures import FAILURES_SHOWN, PROCESSES
 from hsm_pool.status.redundancy import Problem
@@ -60,7 +61,7 @@ def paused_processes(observed: Observations) -> Iterator[Finding]:
 
 
 def _resume(observed: Observations, name: str, node: int) -> tuple[Step, ...]:
-    command = words(f"mhsm kill {node} {_KILL_OPTIONS[name]} --signal CONT")
+    command = words("mhsm kill {} {} --signal CONT", node, _KILL_OPTIONS[name].split())
     return (Step(command, machine=observed.machine_of(node), manual=None),)
 
 
@@ -126,9 +127,7 @@ def _file_steps(observed: Observations, file: damage.Damage) -> tuple[Step, ...]
     if file.recovery is table.Recovery.REBUILT and node is not None:
         if file.directory == observed.files.directory:
             return repairs.replacement(observed, node)
-        return (
-            Step(("mhsm", "status", "--data-dir", str(file.directory)), manual=None),
-        )  # of the nested pool
+        return (Step(words("mhsm status --data-dir {}", file.directory), manual=None),)  # of the nested pool
     restore = Step(text=file.advice, machine=machine, manual=Manual.FILES)
     if not file.can_be_given_up:
         return (restore,)
@@ -331,7 +330,7 @@ def _new_audit_log(observed: Observations, node: int) -> tuple[Step, ...]:
     machine = observed.machine_of(node)
     text = f"move what is left of nodes/{node}/audit away, and restart the node, which begins a new log:"
     return (
-        Step(words(f"mhsm kill {node} --what agent"), text, machine, manual=Manual.FILES),
+        Step(words("mhsm kill {} --what agent", node), text, machine, manual=Manual.FILES),
         _DECLARE_LOST,
     )
 

@@ -6,13 +6,14 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final
 
+from hsm_pool.client.command_lines import words
 from hsm_pool.common.health.fault_cause import FaultCause
 from hsm_pool.errors import Cause
 from hsm_pool.partition.firmware import canary
 from hsm_pool.status import remedies
 from hsm_pool.status.checks import repairs
 from hsm_pool.status.checks.nodes import is_cut_off
-from hsm_pool.status.findings import Code, Effect, Finding, Manual, Step, words
+from hsm_pool.status.findings import Code, Effect, Finding, Manual, Step
 from hsm_pool.status.observations import Observations
 from hsm_pool.status.rows import FIRMWARE_CAUSES, PartitionStatus
 
@@ -59,12 +60,12 @@ def _resume(observed: Observations, row: PartitionStatus) -> tuple[Step, ...]:
     # A drain precedes a replacement. But without a serving partition, this one may have the only keys.
     if row.half_replaced or (repairs.may_be_damaged(observed, row) and "SERVING" in observed.states):
         return ()
-    resume = repairs.fabric(observed, f"resume {row.index}", manual=None)
+    resume = repairs.fabric(observed, words("mhsm-fabric resume {}", row.index), manual=None)
     if len(observed.serving) < 2:  # no maintenance can progress
         return (resume,)
     if row.index in observed.maintained_nodes:
         text = "the controller's maintenance is in progress:"
-        return (repairs.fabric(observed, "status --watch", text, manual=Manual.WAIT),)
+        return (repairs.fabric(observed, words("mhsm-fabric status --watch"), text, manual=Manual.WAIT),)
     if observed.rows[0].is_here or observed.is_one_machine:
         return (resume,)
     text = "unless a restart or patch is in progress:"
@@ -87,8 +88,8 @@ def _unlock(observed: Observations, row: PartitionStatus) -> tuple[Step, ...]:
         return ()
     # A partition whose etcd member has lost its data may not serve after the unlock.
     intact = [each.index for each in observed.rows if each.state == "LOCKED" and not each.store_disk_lost]
-    at = f"--partition {intact[0]}" if intact and intact[0] else ""
-    command = words(f"mhsm security-domain init-recovery {at} --output attempt.json")
+    at = intact[0] if intact else 0
+    command = words("mhsm security-domain init-recovery --partition {} --output attempt.json", at or None)
     has_quorum = sum(each.store_disk_lost for each in observed.rows) < 2
     return (Step(command, manual=Manual.OFFICERS),) if has_quorum else ()
 
@@ -106,7 +107,7 @@ def _activate(observed: Observations) -> tuple[Step, ...]:
 def _firmware_steps(observed: Observations, row: PartitionStatus) -> tuple[Step, ...]:
     steps = decoder_steps(observed) if row.cause == FaultCause.UNREADABLE_RECORD else _rollback(observed)
     # The remedy for other faults depends on details that the controller has.
-    steps = steps or (repairs.fabric(observed, "status", manual=Manual.REVIEW),)
+    steps = steps or (repairs.fabric(observed, words("mhsm-fabric status"), manual=Manual.REVIEW),)
     if len(observed.serving) == 1:
         steps = (*steps, _BACK_UP_NOW)
     if row.cause == FaultCause.UNREADABLE_RECORD and len(observed.serving) < 2:
@@ -130,7 +131,11 @@ def _rollback(observed: Observations, text: str = "") -> tuple[Step, ...]:
     versions = observed.files.firmware.versions
     serving = [row.index for row in observed.rows if row.state == "SERVING"]
     if any(canary.can_roll_back(index, versions, serving) for index in versions):
-        return (repairs.fabric(observed, "rollback", text + canary.ROLLBACK.steps[0], manual=None),)
+        return (
+            repairs.fabric(
+                observed, words("mhsm-fabric rollback"), text + canary.ROLLBACK.steps[0], manual=None
+            ),
+        )
     return ()
 
 

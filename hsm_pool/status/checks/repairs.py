@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from hsm_pool.client.command_lines import Placeholder, words
 from hsm_pool.common.health.member_health import MemberHealth
 from hsm_pool.errors import Cause
 from hsm_pool.node.files import table
-from hsm_pool.status.findings import Manual, Step, words
+from hsm_pool.status.findings import Manual, Step
 from hsm_pool.status.observations import Observations
 from hsm_pool.status.process_failures import FAILURES_SHOWN
 from hsm_pool.status.rows import PartitionStatus
@@ -15,20 +16,14 @@ from hsm_pool.status.rows import PartitionStatus
 
 def fabric(
     observed: Observations,
-    command: str,
+    command: tuple[str, ...],
     text: str = "",
     *,
     manual: Manual | None,
     discards_data: bool = False,
 ) -> Step:
     """Return a command of the controller, which runs on the first machine."""
-    return Step(
-        words(f"mhsm-fabric {command}"),
-        text,
-        observed.machine_of(0),
-        manual=manual,
-        discards_data=discards_data,
-    )
+    return Step(command, text, observed.machine_of(0), manual=manual, discards_data=discards_data)
 
 
 def status_on(machine: int) -> Step:
@@ -88,11 +83,20 @@ def replacement(observed: Observations, node: int, text: str = "") -> tuple[Step
     if node in observed.health.repair_obstacles or observed.health.forked:  # their findings have the steps
         return ()
     if observed.rows[node].state == "SERVING":  # through the other etcd members
-        drain = fabric(observed, f"drain {node}", text, manual=None)
+        drain = fabric(observed, words("mhsm-fabric drain {}", node), text, manual=None)
         return drain, fabric(
-            observed, f"replace {node} --yes", "then replace it instead of resuming it:", manual=None
+            observed,
+            words("mhsm-fabric replace {} --yes", node),
+            "then replace it instead of resuming it:",
+            manual=None,
         )
-    return (fabric(observed, f"replace {node} --yes", text, manual=None),)
+    return (fabric(observed, words("mhsm-fabric replace {} --yes", node), text, manual=None),)
+
+
+def recovery_here(observed: Observations, source: str) -> tuple[str, ...]:
+    """With an external store, the directory ``source`` supplies only the settings."""
+    sources = [source, "ETCD_SNAPSHOT"] if observed.health.has_external_store else [source]
+    return words("mhsm up --recover-from {} --data-dir NEW_DIRECTORY", list(map(Placeholder, sources)))
 
 
 def disk_recovery(observed: Observations, nodes: Iterable[int], condition: str = "") -> tuple[Step, ...]:
@@ -102,18 +106,17 @@ def disk_recovery(observed: Observations, nodes: Iterable[int], condition: str =
         "the keys in a new pool"
     )
     if observed.is_one_machine:
-        command = "mhsm up --recover-from DATA_DIRECTORY --data-dir NEW_DIRECTORY"
-        if observed.health.has_external_store:  # the directory then supplies only the settings
-            command += " --recover-from ETCD_SNAPSHOT"
+        command = recovery_here(observed, "DATA_DIRECTORY")
     else:
-        sources = " ".join(f"--recover-from DIRECTORY_OF_MACHINE_{node}" for node in nodes)
-        addresses = " ".join(f"--address HOST_{row.index}" for row in observed.rows)
-        command = f"mhsm machines create {sources} {addresses} --output-dir NEW_DIRECTORY"
-    if observed.attended:
-        command += " --attended"
+        command = words(
+            "mhsm machines create --recover-from {} --address {} --output-dir NEW_DIRECTORY",
+            [Placeholder(f"DIRECTORY_OF_MACHINE_{node}") for node in nodes],
+            [Placeholder(f"HOST_{row.index}") for row in observed.rows],
+        )
+    command += words("--attended {}", observed.attended)
     return (
         Step(words("mhsm help recovery"), text, manual=Manual.OFFICERS),
-        Step(words(command), manual=Manual.OFFICERS),
+        Step(command, manual=Manual.OFFICERS),
         Step(
             text="use a backup only if no disk can be recovered", manual=Manual.OFFICERS, discards_data=True
         ),

@@ -5,7 +5,6 @@ from __future__ import annotations
 import hashlib
 import json
 import re
-import shlex
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from pathlib import PurePath
@@ -14,6 +13,7 @@ from typing import Any, Final
 import yaml
 
 from hsm_pool import limits
+from hsm_pool.client.command_lines import join, quote
 from hsm_pool.common.guids import GUID
 from hsm_pool.partition.core.access import roles, vault_access
 from hsm_pool.tools.access_report.report import (
@@ -172,39 +172,39 @@ def _az(suggestions: list[Suggestion], exact: bool) -> Iterator[str]:
     previous = None
     for principal, resource in suggestions:
         if principal is not previous:
-            yield from ("", f"# {principal['name']}", f"principal={shlex.quote(principal['id'])}")
+            yield from ("", f"# {principal['name']}", f"principal={quote(principal['id'])}")
             previous = principal
         commands = _az_vault if resource["type"] == VAULT else _az_hsm
         yield from commands(resource, _role_name(principal, resource) if exact else "")
 
 
 def _az_vault(resource: ResourceReport, custom_role: str) -> Iterator[str]:
-    vault = shlex.quote(resource["name"])
+    vault = quote(resource["name"])
     if permissions := _permissions(resource):
-        options = (f"--{kind[:-1]}-permissions {shlex.join(names)}" for kind, names in permissions.items())
+        options = (f"--{kind[:-1]}-permissions {join(names)}" for kind, names in permissions.items())
         yield f'az keyvault set-policy --name {vault} --object-id "$principal" {" ".join(options)}'
     if not resource["built_in_roles"]:
         return
     yield f'scope="$(az keyvault show --name {vault} --query id --output tsv)"'
     if custom_role:
         definition = {"Name": custom_role, "DataActions": list(resource["used"]), "AssignableScopes": ["$"]}
-        argument = '"$scope"'.join(map(shlex.quote, json.dumps(definition).rsplit("$", 1)))
+        argument = '"$scope"'.join(map(quote, json.dumps(definition).rsplit("$", 1)))
         yield f"az role definition create --role-definition {argument}"
     for role in [custom_role] if custom_role else resource["built_in_roles"]:
         yield (
-            f'az role assignment create --role {shlex.quote(role)} --scope "$scope" '
+            f'az role assignment create --role {quote(role)} --scope "$scope" '
             '--assignee-object-id "$principal" --assignee-principal-type ServicePrincipal'
         )
 
 
 def _az_hsm(resource: ResourceReport, custom_role: str) -> Iterator[str]:
-    hsm = f"--hsm-name {shlex.quote(resource['name'])}"
+    hsm = f"--hsm-name {quote(resource['name'])}"
     if custom_role:
         definition = json.dumps({"roleName": custom_role, "dataActions": list(resource["used"])})
-        yield f"az keyvault role definition create {hsm} --role-definition {shlex.quote(definition)}"
+        yield f"az keyvault role definition create {hsm} --role-definition {quote(definition)}"
     for role in [custom_role] if custom_role else resource["built_in_roles"]:
         yield (
-            f"az keyvault role assignment create {hsm} --role {shlex.quote(role)} "
+            f"az keyvault role assignment create {hsm} --role {quote(role)} "
             f'--scope {_scope(resource)} --assignee-object-id "$principal"'
         )
 

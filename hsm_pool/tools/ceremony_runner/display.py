@@ -5,11 +5,11 @@ Participants read the text aloud, so it is shown exactly as written, without wra
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Mapping
 
 from rich.console import Console
 
+from hsm_pool.client.command_lines import join
 from hsm_pool.tools.ceremony_runner.plan import Plan, Step
 
 
@@ -35,7 +35,7 @@ def show_parameters(console: Console, plan: Plan, values: Mapping[str, str]) -> 
 
 def show_step(console: Console, number: int, steps: int, step: Step) -> None:
     lines = [f"\nStep {number} of {steps} - {step.actor}", f"  {step.action}"]
-    lines.append(f"  $ {shlex.join(step.command)}" if step.command else "  (manual check: no command)")
+    lines.append(f"  $ {join(step.command)}" if step.command else "  (manual check: no command)")
     if step.command and step.exit_code:
         lines.append(f"  exit code: {step.exit_code}")
     lines.append(f"  expected: {step.expected}")

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import random
-import shlex
 from collections.abc import Collection
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
+from hsm_pool.client.command_lines import join
 from hsm_pool.common import held_faults
 from hsm_pool.tools.chaos.faults import FAULTS
 from hsm_pool.tools.chaos.faults.classes import CLASS_OF, DISK_LOSSES
@@ -194,7 +194,7 @@ class Plan:
             names.append(f"--data-dir={pool}")
         numbers = [f"--time={self.seconds:g}", f"--every={self.every_seconds:g}", f"--rate={self.rate:g}"]
         numbers += [f"--idle={self.idle_seconds:g}"] if self.idle_seconds else []
-        return shlex.join(["mhsm", "chaos", *names, *numbers, f"--seed={self.seed}"])
+        return join(["mhsm", "chaos", *names, *numbers, f"--seed={self.seed}"])
 
 
 def require_no_held_fault(directory: Path) -> None:

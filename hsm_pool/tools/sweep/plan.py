@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import shlex
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from hsm_pool import limits
 from hsm_pool.client.builders.testing_calls import FaultFields
+from hsm_pool.client.command_lines import join
 from hsm_pool.tools.chaos.plan import ALL, Plan, PlanRefused
 from hsm_pool.tools.sweep.events import DEFAULT_EVENTS
 from hsm_pool.tools.sweep.requests import Delay
@@ -150,4 +150,4 @@ class SweepPlan:
         ):
             if value != default:
                 words += [option, str(value)]
-        return shlex.join(words)
+        return join(words)

@@ -100,7 +100,7 @@ def test_status_suggests_a_component_if_the_pending_ceremony_takes_one(tmp_path)
     ):
         admin.return_value.status.return_value = pb.GetPaymentStatusResponse(ceremonies=[pending])
         output = run(tmp_path, "status")
-    assert "mhsm payment approve ID --officer-key KEY --component FILE --check-value HEX" in output
+    assert "approve ID --officer-key OFFICER.key --component FILE --check-value CHECK_VALUE" in output
 
 
 @pytest.mark.parametrize(

@@ -15,12 +15,12 @@ from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.files import write_new
 from hsm_pool.cli.common.options import directory_options
 from hsm_pool.cli.common.output import report
-from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.common.terminal import warn, write_exact
 from hsm_pool.cli.pool import cloud_options
 from hsm_pool.cli.pool.programs.dotenv_format import dotenv_line
 from hsm_pool.client.azure.azure_environment import AZ_DIRECTORY, VAULT_DOMAIN, variables
 from hsm_pool.client.azure.proxy_settings import OUTER_PROXY, https_variable
+from hsm_pool.client.command_lines import command, quote
 from hsm_pool.client.connection import Connection, NoClient, NotAClientDirectory, RestConnection, load_running
 from hsm_pool.common import effects
 from hsm_pool.data_directory import development_client
@@ -104,11 +104,12 @@ def env(
     if dotenv:
         exports, next_steps = _dotenv_lines(found, unset), "redirect the output to a file, such as .env"
     else:
-        exports = [f"unset {shlex.quote(name)}" for name in unset]
+        shell_word = quote if sys.stdout.isatty() else shlex.quote  # eval may run in a shell without $'...'
+        exports = [f"unset {shell_word(name)}" for name in unset]
         if proxy and (source := https_variable(os.environ)):
             # The shell copies the value, so that the proxy's password is not printed.
             exports.append(f'export {OUTER_PROXY}="${source}"')
-        exports += [f"export {name}={shlex.quote(value)}" for name, value in found.items()]
+        exports += [f"export {name}={shell_word(value)}" for name, value in found.items()]
         next_steps = 'eval "$(...)" sets them in this shell'
     if as_json or sys.stdout.isatty():
         report(found, as_json=as_json, text=exports, next_steps=next_steps)
@@ -142,7 +143,7 @@ def _require_vault(connection: Connection, vault: str) -> None:
     except VaultNotFound as error:
         fail(
             error.message,
-            f"mhsm vault list\nmhsm vault create {quote(vault)}\n{otherwise}",
+            command("mhsm vault list\nmhsm vault create {}", vault) + f"\n{otherwise}",
             reason=error.reason,
         )
     except InvalidField:
@@ -152,7 +153,7 @@ def _require_vault(connection: Connection, vault: str) -> None:
         warn(f"could not check that vault {vault} exists: {reason}")
         return
     if found.HasField("deleted_time"):
-        fail(f"vault {vault} is soft-deleted", f"mhsm vault recover {quote(vault)}\n{otherwise}")
+        fail(f"vault {vault} is soft-deleted", command("mhsm vault recover {}", vault) + f"\n{otherwise}")
 
 
 @click.command("az-setup")

@@ -12,7 +12,6 @@ from __future__ import annotations
 import http.client
 import json
 import os
-import shlex
 import urllib.request
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -32,6 +31,7 @@ from hsm_pool.client.azure.compat_summary import (
     policy_overflow,
     summary_lines,
 )
+from hsm_pool.client.command_lines import command, for_pool
 from hsm_pool.client.connection import Connection, NoClient, NoConnection
 from hsm_pool.cloud.routing import routes
 from hsm_pool.common import timestamps
@@ -219,7 +219,7 @@ def explain_denials(
             suppress(MHSMError, NoClient, NoConnection, OSError),
             Pool.connect(path, "administrator", timeout_seconds=_DENIALS_TIMEOUT_SECONDS) as pool,
         ):
-            for cause, remedy in _diagnose_hsm(_denials(pool, since_ms, run_id), "--data-dir", str(path)):
+            for cause, remedy in _diagnose_hsm(_denials(pool, since_ms, run_id), path):
                 explain(f"Managed HSM {path.name}", cause, remedy)
 
 
@@ -238,8 +238,8 @@ def _denials(pool: Pool, since_ms: int, run_id: str) -> Iterator[AuditRecord]:
                     yield record
 
 
-def _diagnose_hsm(denials: Iterable[AuditRecord], *options: str) -> Iterator[tuple[str, str]]:
-    """Yield the cause and remedy of each distinct denial by a Managed HSM. A command gets ``options``."""
+def _diagnose_hsm(denials: Iterable[AuditRecord], directory: Path | None = None) -> Iterator[tuple[str, str]]:
+    """Yield the cause and remedy of each distinct denial by the Managed HSM in ``directory``."""
     from hsm_pool.tools.access_report import grants, usage  # slow to import
 
     missing = set()
@@ -257,8 +257,8 @@ def _diagnose_hsm(denials: Iterable[AuditRecord], *options: str) -> Iterator[tup
         for guid in grants.narrowest_roles(frozenset({action})):
             role = grants.BUILT_IN[guid].name
             cause = f"object ID {principal} has no role that allows {action}, such as {role}"
-            command = ["mhsm", "role", "assignment", "create", "--role", role, "--assignee", principal]
-            yield cause, shlex.join([*command, *options])
+            assign = command("mhsm role assignment create --role {} --assignee {}", role, principal)
+            yield cause, for_pool(assign, directory)
 
 
 def _diagnose(pool: Pool, name: str, caller: str, address: str, network: str) -> tuple[str, str]:
@@ -266,15 +266,13 @@ def _diagnose(pool: Pool, name: str, caller: str, address: str, network: str) ->
     try:
         vault = pool.get_vault(name)
     except VaultNotFound:
-        return "the vault does not exist", f"mhsm vault create {shlex.quote(name)}"
+        return "the vault does not exist", command("mhsm vault create {}", name)
     if vault.HasField("deleted_time"):
-        return "the vault is soft-deleted", f"mhsm vault recover {shlex.quote(name)}"
-    grant, command = (
-        ("access policy", "vault set-policy")
-        if vault.uses_access_policies
-        else ("role", "role assignment create")
-    )
-    cause, remedy = f"object ID {caller} has no {grant} that allows it", f"mhsm {command} --help"
+        return "the vault is soft-deleted", command("mhsm vault recover {}", name)
+    grant, remedy = "role", "mhsm role assignment create --help"
+    if vault.uses_access_policies:
+        grant, remedy = "access policy", "mhsm vault set-policy --help"
+    cause = f"object ID {caller} has no {grant} that allows it"
     if network not in {"public", "private"}:
         address = network
     rules = [ip_network(rule) for rule in vault.allowed_networks]

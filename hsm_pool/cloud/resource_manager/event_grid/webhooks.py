@@ -23,6 +23,7 @@ from urllib.parse import urlsplit
 import httptools
 
 from hsm_pool import limits
+from hsm_pool.client.command_lines import command
 from hsm_pool.cloud.routing import routes
 from hsm_pool.common.azure import azure_hosts
 from hsm_pool.common.network import trusted_cas
@@ -112,7 +113,8 @@ def allowed_addresses(
         raise WebhookError("the host is one of Azure's, and requests are never sent to real Azure")
     is_named = routes.is_allowed(host, port, table.webhook_hosts)
     if not is_named and not (table.loopback_webhooks and _is_loopback_name(host)):
-        raise WebhookError(f"the host is not allowed; to allow it, run mhsm up --webhook-host {host}")
+        allow = command("mhsm up --webhook-host {}", host)
+        raise WebhookError(f"the host is not allowed; to allow it, run {allow}")
     try:
         addresses = list(dict.fromkeys(map(_address, resolve(host))))
     except (OSError, ValueError):

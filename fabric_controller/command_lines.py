@@ -1,0 +1,1 @@
+../hsm_pool/client/command_lines.py
