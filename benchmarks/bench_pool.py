@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import shlex
 import signal
 import subprocess
 import sys
@@ -18,6 +19,8 @@ from benchmarks.request import Request
 from hsm_pool.client import tokens
 from hsm_pool.data_directory import development_client
 from hsm_pool.tools.harness.attended_pool import AttendedPool, Domain
+
+_COMMAND_SECONDS = 1800
 
 
 class BenchmarkPool(AttendedPool):
@@ -88,16 +91,24 @@ class BenchmarkPool(AttendedPool):
         return environment
 
     def mhsm(self, *arguments: str) -> dict[str, Any]:
+        result: dict[str, Any] = json.loads(self.run(*arguments))
+        return result
+
+    def run(self, *arguments: str) -> str:
+        """Run an mhsm command on this pool with ``--json``, and return its output."""
+        return self.python("-m", "hsm_pool.cli", *arguments, "--data-dir", str(self.directory), "--json")
+
+    def python(self, *arguments: str) -> str:
+        """Run Python with this pool's source tree. Return the output, or raise RuntimeError."""
         completed = subprocess.run(
-            [sys.executable, "-m", "hsm_pool.cli", *arguments, "--data-dir", str(self.directory), "--json"],
+            [sys.executable, "-P", *arguments],
             capture_output=True,
             text=True,
-            timeout=150,
+            timeout=_COMMAND_SECONDS,
             check=False,
             cwd=self._tree,
             env=self._environment(),
         )
         if completed.returncode:
-            raise RuntimeError(f"mhsm {arguments[0]}: {completed.stderr.strip()}")
-        result: dict[str, Any] = json.loads(completed.stdout)
-        return result
+            raise RuntimeError(f"python {shlex.join(arguments)}: {completed.stderr.strip()}")
+        return completed.stdout

@@ -1,98 +1,160 @@
-"""How latency, memory, disk use, healing and backup scale with the number of keys and versions."""
+"""How long users wait for a pool, and what it occupies, at two sizes that are ten times apart."""
 
 from __future__ import annotations
 
 import hashlib
+import itertools
 import shutil
 import time
-from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, suppress
+from dataclasses import asdict, dataclass
+from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
+from statistics import median
 from typing import Any
 
+from benchmarks import long_logs
 from benchmarks.bench_pool import BenchmarkPool
 from benchmarks.faults import heal_seconds
 from benchmarks.overload import resident_bytes
 from benchmarks.populate import write_all
-from benchmarks.summaries import percentile
+from hsm_pool.errors import RestoreState
 
-SIZES = ((100, 1), (1_000, 1), (5_000, 1))
-SIZES_FULL = (*SIZES, (5_000, 10), (100, 100))
-"""(Keys, versions per key). A pool holds 5,000 keys, as Azure's does; the last size reuses earlier keys."""
+
+@dataclass(frozen=True, slots=True)
+class Size:
+    """What a pool contains. ``versions`` is per key, and ``audit_records`` is the sum of the three logs."""
+
+    keys: int
+    versions: int
+    audit_records: int
+
+
+SIZES = (Size(500, 1, 20_000), Size(5_000, 1, 200_000))
+SIZES_QUICK = (Size(50, 1, 2_000), SIZES[0])
+SIZES_FULL = (SIZES[1], Size(5_000, 10, 2_000_000))
 
 _CALLS = 200
+_RUNS = 3
+_PROBE_SECONDS = 0.02
 _DIGEST = hashlib.sha256(b"growth").digest()
 _MIB = 1024 * 1024
 
+_Figures = Iterator[tuple[str, float]]
+
 
 def measure(
-    pool: BenchmarkPool, sizes: tuple[tuple[int, int], ...], say: Callable[[str], None]
+    directory: Path, earlier_tree: Path | None, sizes: tuple[Size, ...], say: Callable[[str], None]
 ) -> list[dict[str, Any]]:
-    """Grow a pool, and measure it at each size."""
-    found, created = [], Counter[int]()
-    for keys, versions in sizes:
-        say(f"{keys} keys with {versions} versions each")
-        missing = [key for version in range(versions) for key in range(keys) if created[key] <= version]
+    """Fill a new pool for each size, and measure it. A pool of ``earlier_tree`` takes turns with it."""
+    trees = {"now": None, **({"earlier": earlier_tree} if earlier_tree else {})}
+    found = []
+    for size in sizes:
+        say(f"{size.keys} keys with {size.versions} versions each, and {size.audit_records} audit records")
+        figures: dict[str, dict[str, float]] = {}
+        with ExitStack() as stack:
+            pools = {
+                name: stack.enter_context(
+                    closing(BenchmarkPool(directory / "growth" / name, tree, attended=False))
+                )
+                for name, tree in trees.items()
+            }
+            for pool in pools.values():
+                _fill(pool, size)
+            for step, (name, pool) in itertools.product(_STEPS, pools.items()):
+                pool.wait_until_healthy()
+                for figure, value in step(pool):
+                    say(f"{figure} ({name}): {value:.2f}")
+                    figures.setdefault(figure, {})[name] = round(value, 2)
+        shutil.rmtree(directory / "growth")
+        found.append({**asdict(size), "figures": figures})
+    return found
+
+
+def _fill(pool: BenchmarkPool, size: Size) -> None:
+    for _ in range(size.versions):
         write_all(
             pool,
-            range(len(missing)),
-            lambda client, number, missing=missing: client.create_key(  # type: ignore[misc]
-                f"growth-{missing[number]}", key_type="EC", curve="P-256"
-            ),
+            range(size.keys),
+            lambda client, number: client.create_key(f"growth-{number}", key_type="EC", curve="P-256"),
         )
-        created.update(missing)
-        found.append({"keys": keys, "versions_per_key": versions, **_measured(pool, keys)})
-    return found
-
-
-def _measured(pool: BenchmarkPool, keys: int) -> dict[str, Any]:
-    pool.wait_until_healthy()
-    with pool.client() as client:
-        names = [f"keys/growth-{number % keys}" for number in range(_CALLS)]
-        sign = _latencies(lambda name: client.sign(name, "ES256", _DIGEST), names)
-        write = _latencies(lambda name: client.update_key(name, tags={"grown": "yes"}), names)
-        began = time.monotonic()
-        listed = sum(1 for _ in client.list_keys())
-        listing = time.monotonic() - began
-    assert listed >= keys, "keys are missing"
-    entries = pool.connection.partitions
-    backup_directory = pool.directory.with_name("growth-backup")
-    began = time.monotonic()
-    pool.mhsm("backup", "create", "--output", str(backup_directory))
-    backup, size = time.monotonic() - began, _bytes(backup_directory)
-    shutil.rmtree(backup_directory)
-    return {
-        "sign_ms": {"p50": round(percentile(sign, 0.5), 1), "p99": round(percentile(sign, 0.99), 1)},
-        "write_ms": {"p50": round(percentile(write, 0.5), 1), "p99": round(percentile(write, 0.99), 1)},
-        "list_all_ms": round(1000 * listing),
-        "partition_memory_mib": max(resident_bytes(pool)) // _MIB,
-        "store_mib": round(max(_bytes(Path(entry.data_directory) / "store") for entry in entries) / _MIB),
-        "killed_partition_serves_again_ms": round(
-            1000 * heal_seconds(pool, 1, lambda: pool.kill(1, "partition"))
-        ),
-        "backup_ms": round(1000 * backup),
-        "backup_mib": round(size / _MIB, 1),
-        "up_of_stored_pool_ms": round(1000 * _up_seconds(pool)),
-    }
-
-
-def _up_seconds(pool: BenchmarkPool) -> float:
-    """Stop the pool and time its restart; afterwards it is unlocked and healthy again."""
     pool.close()
-    began = time.monotonic()
+    pool.python(long_logs.__file__, str(pool.directory), str(size.audit_records))
     pool.mhsm("up")
-    took = time.monotonic() - began
-    pool.unlock(pool.domain)
-    return took
 
 
-def _latencies(call: Callable[[str], object], names: list[str]) -> list[float]:
-    found = []
-    for name in names:
-        began = time.monotonic()
-        call(name)
-        found.append(1000 * (time.monotonic() - began))
-    return found
+def _calls(pool: BenchmarkPool) -> _Figures:
+    with pool.client() as client:
+        names = [key.name for key in itertools.islice(client.list_keys(), _CALLS)]
+        sign = median(_seconds(partial(client.sign, name, "ES256", _DIGEST)) for name in names)
+        yield "ES256 signature, ms", 1000 * sign
+        update = median(_seconds(partial(client.update_key, name, tags={"grown": "yes"})) for name in names)
+        yield "key update, ms", 1000 * update
+        yield "list all keys, ms", 1000 * _median_seconds(lambda: list(client.list_keys()))
+
+
+def _audit(pool: BenchmarkPool) -> _Figures:
+    since = datetime.now(UTC).isoformat()
+    with pool.client() as client:
+        client.sign("growth-0", "ES256", _DIGEST)
+    yield (
+        "query the newest audit records, s",
+        _median_seconds(partial(pool.run, "audit", "query", "--from", since)),
+    )
+    yield "audit verify, s", _seconds(partial(pool.run, "audit", "verify"))
+    yield "access report, s", _seconds(partial(pool.run, "access", "report"))
+
+
+def _footprint(pool: BenchmarkPool) -> _Figures:
+    yield "memory of a partition, MiB", max(resident_bytes(pool)) / _MIB
+    stores = (Path(entry.data_directory) / "store" for entry in pool.connection.partitions)
+    yield "disk of an etcd member, MiB", max(map(_bytes, stores)) / _MIB
+
+
+def _restarts(pool: BenchmarkPool) -> _Figures:
+    yield "a killed partition serves again, s", heal_seconds(pool, 1, lambda: pool.kill(1, "partition"))
+    pool.close()
+    yield (
+        "start until all partitions serve, s",
+        _seconds(partial(pool.run, "up")) + _seconds(pool.wait_until_healthy),
+    )
+
+
+def _backup(pool: BenchmarkPool) -> _Figures:
+    backup = str(pool.directory.with_name(f"{pool.directory.name}-backup"))
+    yield "full backup, s", _seconds(partial(pool.run, "backup", "create", "--output", backup))
+    with pool.client() as client, ThreadPoolExecutor(1) as thread:
+        served = [time.monotonic()]
+        restore = thread.submit(_seconds, partial(pool.run, "backup", "restore", "--from", backup, "--yes"))
+        while not restore.done():
+            with suppress(RestoreState):
+                client.sign("growth-0", "ES256", _DIGEST)
+                served.append(time.monotonic())
+            time.sleep(_PROBE_SECONDS)
+        served.append(time.monotonic())
+    yield "full restore, s", restore.result()
+    yield "longest time without a signature in it, s", max(b - a for a, b in itertools.pairwise(served))
+
+
+def _patch(pool: BenchmarkPool) -> _Figures:
+    pool.run("firmware", "release")
+    yield "patch all partitions, s", _seconds(partial(pool.run, "fabric", "patch", "1"))
+
+
+_STEPS = (_calls, _audit, _footprint, _restarts, _backup, _patch)
+
+
+def _seconds(call: Callable[[], object]) -> float:
+    began = time.monotonic()
+    call()
+    return time.monotonic() - began
+
+
+def _median_seconds(call: Callable[[], object]) -> float:
+    return median(_seconds(call) for _ in range(_RUNS))
 
 
 def _bytes(directory: Path) -> int:

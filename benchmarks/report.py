@@ -50,38 +50,28 @@ def _failover_table(result: dict[str, Any]) -> Table:
 
 
 def _growth_table(result: dict[str, Any]) -> Table:
-    rows = result["growth"]
+    sizes = result["growth"]
     table = Table(title="Growth", title_justify="left")
     table.add_column("")
-    for row in rows:
-        table.add_column(f"{row['keys']:,} x {row['versions_per_key']}", justify="right")
-    for name, first in rows[0].items():
-        if name not in {"keys", "versions_per_key"}:
-            cells = [", ".join(f"{cell:,}" for cell in _cells(row[name])) for row in rows]
-            table.add_row(name + (" p50, p99" if isinstance(first, dict) else ""), *cells)
+    for size in sizes:
+        heading = f"{size['keys']:,} x {size['versions']} keys, {size['audit_records']:,} records"
+        table.add_column(heading, justify="right")
+    for name in sizes[0]["figures"]:
+        table.add_row(name, *(_growth_cell(**size["figures"][name]) for size in sizes))
     return table
 
 
-def _cells(value: Any) -> list[float]:
-    return list(value.values()) if isinstance(value, dict) else [value]
+def _growth_cell(now: float, earlier: float | None = None) -> str:
+    return f"{now:,.2f}" if earlier is None else f"{now:,.2f} / {earlier:,.2f} = {now / earlier:.2f}"
 
 
-def _secrets_tables(result: dict[str, Any]) -> Group:
-    rows = result["secrets"]["sizes"]
-    sizes = Table(title="Secrets", title_justify="left")
-    sizes.add_column("")
-    for row in rows:
-        sizes.add_column(f"{row['secrets']:,} in {row['vaults']}", justify="right")
-    for name, first in rows[0].items():
-        if name not in {"vaults", "secrets"}:
-            cells = [", ".join(f"{cell:,}" for cell in _cells(row[name])) for row in rows]
-            sizes.add_row(name + (" p50, p99" if isinstance(first, dict) else ""), *cells)
+def _secrets_table(result: dict[str, Any]) -> Table:
     reads = Table(title="Reads of one secret over HTTPS", title_justify="left")
     for heading in ("server", "connections", "a second (minimum-maximum)"):
         reads.add_column(heading, justify="left" if heading == "server" else "right")
-    for row in result["secrets"]["reads"]:
+    for row in result["secrets"]:
         reads.add_row(row["server"], str(row["connections"]), _range(row["secrets_per_second"]))
-    return Group(sizes, reads)
+    return reads
 
 
 def _pkcs11_table(result: dict[str, Any]) -> Table:
@@ -189,7 +179,7 @@ def print_tables(result: dict[str, Any]) -> None:
         "after_idle": _after_idle_table,
         "failover_of_vault": lambda whole: _tail_table(whole["failover_of_vault"], "runs"),
         "growth": _growth_table,
-        "secrets": _secrets_tables,
+        "secrets": _secrets_table,
         "pkcs11": _pkcs11_table,
         "overload": _overload_table,
     }

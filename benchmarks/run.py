@@ -54,7 +54,7 @@ class Plan:
     pauses: int = 3
     idle_periods: int = 2
     overload_seconds: float = 60.0
-    sizes: tuple[tuple[int, int], ...] = growth.SIZES
+    sizes: tuple[growth.Size, ...] = growth.SIZES
 
 
 _QUICK = Plan(
@@ -66,7 +66,7 @@ _QUICK = Plan(
     pauses=1,
     idle_periods=1,
     overload_seconds=10.0,
-    sizes=growth.SIZES[:1],
+    sizes=growth.SIZES_QUICK,
 )
 _FULL = Plan(failovers=50, pauses=10, idle_periods=6, sizes=growth.SIZES_FULL)
 
@@ -123,9 +123,8 @@ def _overload(plan: Plan, directory: Path) -> dict[str, Any]:
         return {"overload": overload.overload(pool, plan.overload_seconds, _say)}
 
 
-def _growth(plan: Plan, directory: Path) -> dict[str, Any]:
-    with _attended_pool(directory) as pool:
-        return {"growth": growth.measure(pool, plan.sizes, _say)}
+def _growth(plan: Plan, directory: Path, earlier_tree: Path | None = None) -> dict[str, Any]:
+    return {"growth": growth.measure(directory, earlier_tree, plan.sizes, _say)}
 
 
 PARTS: dict[str, Callable[[Plan, Path], dict[str, Any]]] = {
@@ -146,6 +145,8 @@ PARTS_WITH_OWN_OPTIONS: dict[str, Callable[[list[str]], int]] = {
 def _measure(part: str | None, commit: str | None, plan: Plan, directory: Path) -> dict[str, Any]:
     if not commit:
         return PARTS[part or "headline"](plan, directory)
+    if part == "growth":
+        return {"against": commit, **_growth(plan, directory, earlier.unpack(commit, directory / "tree"))}
     groups = earlier.GROUPS
     if part:
         groups = (part,)
@@ -193,17 +194,17 @@ def _arguments(argv: list[str]) -> argparse.Namespace:
     parser.add_argument(
         "--against",
         metavar="COMMIT",
-        help=f"compare with an earlier commit: {groups} (default: all)",
+        help=f"compare with an earlier commit: {groups} (default: all of these), or growth",
     )
     parser.add_argument("--json", action="store_true", help="print only the JSON object")
     size = parser.add_mutually_exclusive_group()
     size.add_argument("--quick", action="store_true", help="rough figures in much less time")
-    size.add_argument("--full", action="store_true", help="more faults, and more versions of each key")
+    size.add_argument("--full", action="store_true", help="more faults, and larger pools")
     parser.add_argument("--seconds", type=float, help="duration of one measurement of a rate, 0.1-60")
     parser.add_argument("--output", type=Path, help="also write the JSON object to a new file")
     arguments = parser.parse_args(argv)
-    if arguments.against and arguments.part in PARTS:
-        parser.error(f"with --against, the part must be one of: writers, clients, {groups}")
+    if arguments.against and arguments.part in PARTS.keys() - {"growth"}:
+        parser.error(f"with --against, the part must be one of: writers, clients, growth, {groups}")
     if not arguments.against and arguments.part in earlier.GROUPS:
         parser.error(f"{arguments.part} requires --against")
     if arguments.seconds is not None and not 0.1 <= arguments.seconds <= 60:
