@@ -354,7 +354,7 @@ def restore(
             progress("parts staged", index + 1, state.parts)
         state = pool.call(backup_calls.commit_restore(state.restore_id))
     except (BackupRefused, InvalidField, LimitExceeded):
-        # A retry would fail the same way, and the pool serves nothing until the restore is cancelled.
+        # A retry would fail the same way, and the pool rejects changes until the restore is cancelled.
         cancel(pool, progress)
         raise
     return await_end(pool, state, progress)

@@ -1,4 +1,4 @@
-"""Progress reports for the restore of a full backup. The pool's keys cannot be used during a restore."""
+"""Progress reports for the restore of a full backup."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from hsm_pool.status.findings import Manual, Step
 from mhsm.backup.v1 import backup_pb2
 
 _FINISHED = {backup_pb2.RESTORE_PHASE_DONE, backup_pb2.RESTORE_PHASE_CANCELLED}
+_REPLACING = {backup_pb2.RESTORE_PHASE_REMOVING, backup_pb2.RESTORE_PHASE_PLACING}
 
 
 def active_restore(pool: Pool, partition: int | None = None) -> backup_pb2.Restore | None:
@@ -41,7 +42,8 @@ def status_line(state: backup_pb2.Restore) -> str:
     progress = f"{len(state.staged_parts)} of {state.parts} parts staged"
     if state.phase != backup_pb2.RESTORE_PHASE_STAGING:
         progress = f"{phase(state)}, {state.records_left} records left"
-    return f"a restore is in progress ({progress}): no key is served until it is over"
+    effect = "no key is served" if state.phase in _REPLACING else "no key can be changed"
+    return f"a restore is in progress ({progress}): {effect} until it is over"
 
 
 def steps(state: backup_pb2.Restore, location: str = "", *options: str) -> tuple[Step, ...]:

@@ -19,7 +19,7 @@ from hsm_pool import limits
 from hsm_pool.common import logs
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import BackupRefused, VersionUnreadable, WriteNotVerified
-from hsm_pool.partition.core.cluster.restore import BATCH_BYTES, BATCH_RECORDS
+from hsm_pool.partition.core.cluster.restore import BATCH_BYTES, BATCH_OPERATIONS
 from hsm_pool.partition.core.model import (
     PAYMENT,
     AccessRecord,
@@ -135,7 +135,7 @@ def _pieces(stored: Stored) -> Iterable[Stored]:
 def into_batches(everything: Iterable[Stored]) -> list[tuple[Restorable, ...]]:
     """Group the records to restore into batches, each small enough for one store transaction."""
     records: Iterable[Restorable] = (record for stored in everything for record in stored.records)
-    batches = _group(records, estimated_bytes, BATCH_BYTES, BATCH_RECORDS)
+    batches = _group(records, estimated_bytes, BATCH_BYTES, BATCH_OPERATIONS)
     # The last batch also writes the restore record, which may not fit next to a vault with many policies.
     if sum(map(estimated_bytes, batches[-1])) > BATCH_BYTES:
         batches.append(())

@@ -88,6 +88,8 @@ def apply(command: Command, view: View, real_time_ms: int = 0, *, policy_exempt:
     if isinstance(command, RegionMessage):
         return Outcome(EmptyReply(), exchange.apply(command, view))
     outcome = _route(command, view)
+    if not isinstance(command, AdvanceRestore):
+        restore.check_changes(outcome.changes, view)
     if isinstance(command, azure_policy.GovernedCommand) and (
         violations := azure_policy.check(command, outcome.reply, view, exempt=policy_exempt)
     ):

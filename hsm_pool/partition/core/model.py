@@ -514,6 +514,10 @@ class RestorePhase(IntEnum):
     def over(self) -> bool:
         return self >= RestorePhase.DONE
 
+    @property
+    def is_replacing(self) -> bool:
+        return self in (RestorePhase.REMOVING, RestorePhase.PLACING)
+
 
 @dataclass(frozen=True, slots=True)
 class RestoreRecord:

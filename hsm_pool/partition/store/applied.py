@@ -152,9 +152,10 @@ class AppliedState:
             _retain(snapshot.sealed, values),
         )
         self._names.update(decoded.names)
+        for opaque_id in (*decoded.unreadable, *decoded.deleted):
+            self._names.pop(opaque_id, None)
         for name, changed in changes.items():
             if changed is None:
-                self._names.pop(snapshot.keys.opaque_id(name), None)
                 self._on_removed(name)
         self._recent[head.sequence] = decoded.entry.transaction_id
         while len(self._recent) > loading.RECENT_TRANSACTIONS:

@@ -77,6 +77,8 @@ SIGN_CALL = crypto_pb2.StreamedCall(
 SCOPED_KEY = "mine"
 UNCONFIRMED = "UNCONFIRMED"
 """The security domain was downloaded over REST, and its download not polled yet."""
+STAGING = "STAGING"
+"""A restore has begun, but is not committed, so the roles still decide."""
 OF_AN_ACTIVE_POOL = {"VerifySecurityDomain", "RotateKeyEncryptionKey", "NewGeneration"}
 """Ceremonies that are rejected even for authorized callers while the pool is inactive or locked."""
 REJECTIONS = {"PERMISSION_DENIED", "UNAUTHENTICATED", "NOT_ACTIVATED", "POOL_LOCKED", "RESTORE_STATE"}
@@ -167,11 +169,6 @@ def expected(state: str, who: str, method: str) -> str:
             return "PERMISSION_DENIED"
         return state if method.removeprefix(CEREMONIES).strip("/") in OF_AN_ACTIVE_POOL else "permitted"
     if state == "PARTITION_DRAINED":
-        return state
-    if state == "RESTORE_STATE" and method != STREAM:
-        if not ALTERNATIVES.get(method, METHODS[method][0]).startswith(("restore/", "securitydomain/")):
-            return state
-    elif state == "RESTORE_STATE":
         return state
     return of_role(role, method)
 
@@ -286,7 +283,7 @@ class Matrix:
             backups.take(administrator, location, lambda *_: None)
             manifest = backups.manifest_of(location)
             begun = administrator.call(backup_calls.start_restore(manifest))
-            self.call_everything("RESTORE_STATE")
+            self.call_everything(STAGING)
             self._cancel_ceremony()
             administrator.call(backup_calls.cancel_restore(begun.restore_id))
             backups.cancel(administrator, lambda *_: None)
@@ -421,7 +418,7 @@ STATES = (
     UNCONFIRMED,
     "SERVING",
     "PARTITION_DRAINED",
-    "RESTORE_STATE",
+    STAGING,
     "PARTITION_QUARANTINED",
     "POOL_LOCKED",
 )

@@ -94,15 +94,13 @@ def test_a_restore_is_all_or_nothing(filled: RunningPool, tmp_path: Path) -> Non
         before = contents(user)
         manifest = backups.manifest_of(location)
         state = administrator.call(backup_calls.start_restore(manifest))
+        assert contents(user) == before
+        assert user.sign("keys/newer", "ES256", DIGEST)
         for call in (
-            lambda: user.get_key("keys/newer"),
-            lambda: list(user.list_keys()),
-            lambda: list(user.list_deleted_keys()),
             lambda: user.create_key("other", **EC),
-            lambda: user.sign("keys/newer", "ES256", DIGEST),
+            lambda: user.update_key("keys/newer", tags={"changed": "yes"}),
             lambda: user.delete_key("keys/newer"),
-            lambda: user.purge_deleted_key("keys/gone"),
-            lambda: user.backup_key("keys/newer"),
+            lambda: administrator.create_role_assignment("client/other", "Crypto User"),
             lambda: administrator.call(backup_calls.start_restore(manifest)),
             lambda: administrator.call(backup_calls.start_backup("a" * 32), 1),
             lambda: administrator.call(backup_calls.commit_restore(state.restore_id)),  # parts are missing
@@ -150,7 +148,7 @@ def test_a_restore_killed_before_commit_can_be_retried_or_cancelled(
     filled.unlock(officers[:2])
     with filled.client("administrator") as administrator, filled.client() as user:
         with pytest.raises(RestoreState):
-            user.get_key("keys/newer")
+            user.delete_key("keys/newer")
         found = administrator.call(backup_calls.get_restore())
         assert (found.phase, found.staged_parts) == (backup_pb2.RESTORE_PHASE_STAGING, [0])
         if then == "repeated":
@@ -411,7 +409,7 @@ def test_a_backup_does_not_resume_with_a_part_of_another_snapshot(
 
 
 def interrupt_a_restore(location: Path, at: tuple[str, str]) -> None:
-    """Interrupt a restore; check that each command reports that no key is served, and the remedy."""
+    """Interrupt a restore; check that each command reports it, and the remedy."""
     part = location / "part-00000"
     part.rename(location.parent / "part")
     os.mkfifo(part)  # the command blocks on it forever
@@ -433,11 +431,11 @@ def interrupt_a_restore(location: Path, at: tuple[str, str]) -> None:
     _, stderr = command.communicate(timeout=120)
     os.close(writer)
     assert command.returncode == 130, stderr
-    assert "interrupted: a restore is in progress (0 of 1 parts staged): no key is served until" in stderr
+    assert "interrupted: a restore is in progress (0 of 1 parts staged): no key can be changed" in stderr
     assert f"next: mhsm backup restore --from {location}" in stderr
     for shown in (
         stderr,
-        mhsm("key", "list", *at, check=False).stderr,
+        mhsm("key", "create", "another", *at, check=False).stderr,
         mhsm("status", *at, check=False).stderr,
     ):
         assert "next: mhsm backup cancel" in shown

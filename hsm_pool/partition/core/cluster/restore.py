@@ -10,8 +10,10 @@ roles, or are all discarded. A restore goes through these phases.
 
 An etcd transaction can hold about a hundred records, but a pool has thousands, so they cannot all be replaced
 at once. Instead, a single transaction stores the decision to commit or cancel. The records are then changed
-in batches. If a partition fails, any other partition can continue with the next batch. Keys cannot be used
-until the restore ends.
+in batches. If a partition fails, any other partition can continue with the next batch.
+
+Until the commit, the pool's keys and roles are whole, so they can be used. They cannot be changed, because
+the restore would discard an acknowledged change. From the commit until the restore ends, nothing can be used.
 
 A restore never locks out the caller who started it. That caller keeps their role assignments in addition to
 those in the backup, and the custom roles that the kept assignments refer to are not changed.
@@ -61,11 +63,10 @@ from hsm_pool.partition.core.objects.ids import ObjectId
 from hsm_pool.partition.core.state import Changes, View
 
 BATCH_RECORDS = 50
-"""The number of records that one restore command stages, removes or applies.
+"""The number of staged records that one command applies. Each takes two operations of the transaction."""
 
-Applying a record also deletes its staged copy, and both operations of a whole batch must fit in one
-transaction.
-"""
+BATCH_OPERATIONS = 2 * BATCH_RECORDS
+"""The number of records that one command stages or removes."""
 
 BATCH_BYTES = 256 * 1024
 """Approximate maximum size of one batch."""
@@ -81,17 +82,29 @@ def restore_of(view: View) -> RestoreRecord | None:
 
 
 def refuse_while_restoring(view: View) -> None:
-    """Reject an operation that depends on keys while a full restore is in progress.
-
-    Raises:
-        RestoreState: A restore is in progress.
-    """
+    """Raise RestoreState while a committed restore replaces the keys and roles, which are incomplete."""
     restore = restore_of(view)
-    if restore and not restore.phase.over:
+    if restore and restore.phase.is_replacing:
         raise RestoreState(
             "the pool is being restored: requests are rejected until the restore ends",
             phase=restore.phase.name,
         )
+
+
+def require_no_restore(view: View) -> None:
+    """Raise RestoreState if a full restore is in progress, even if it is not committed."""
+    restore = restore_of(view)
+    if restore and not restore.phase.over:
+        raise RestoreState(
+            "the pool is being restored: changes and backups are rejected until the restore ends",
+            phase=restore.phase.name,
+        )
+
+
+def check_changes(changes: Changes, view: View) -> None:
+    """Raise RestoreState if the restore in progress would replace a record that another command changes."""
+    if any(isinstance(record or view.get(name), Restorable) for name, record in changes.items()):
+        require_no_restore(view)
 
 
 def apply(
@@ -116,7 +129,7 @@ def apply(
 
 
 def _start(command: StartRestore, view: View) -> Changes:
-    refuse_while_restoring(view)
+    require_no_restore(view)
     return {
         RESTORE: RestoreRecord(
             command.restore_id,
@@ -320,7 +333,7 @@ def removal(view: View, object_ids: Iterable[ObjectId]) -> dict[RecordName, Reco
     for object_id in object_ids:
         record = view.get(object_name(object_id))
         versions = record.stored_version_ids if isinstance(record, ObjectRecord) else ()
-        if changes and len(changes) + 1 + len(versions) > 2 * BATCH_RECORDS:
+        if changes and len(changes) + 1 + len(versions) > BATCH_OPERATIONS:
             break
         changes[object_name(object_id)] = None
         for version_id in versions:
@@ -332,7 +345,7 @@ def _remove_roles(view: View, restore: RestoreRecord) -> dict[RecordName, Record
     """Return the changes that delete the next batch of role assignments, custom roles and vaults."""
     retained = set(_retained_roles(view, restore))
     others = (name for record in view.access_records() if (name := name_of(record)) not in retained)
-    return dict.fromkeys(itertools.islice(others, BATCH_RECORDS))
+    return dict.fromkeys(itertools.islice(others, BATCH_OPERATIONS))
 
 
 def _retained_roles(view: View, restore: RestoreRecord) -> Iterator[RecordName]:

@@ -153,7 +153,7 @@ class Backups:
 
             source = serving.replica.stable_snapshot(call.deadline)
             roles.check(source.state, call.access())
-            restore.refuse_while_restoring(source.state)
+            restore.require_no_restore(source.state)
             head = source.head
             objects = source.state.object_count()
             pool_id = self._partition.settings.pool_id

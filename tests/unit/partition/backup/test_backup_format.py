@@ -19,7 +19,7 @@ from hsm_pool.errors import BackupRefused, LimitExceeded, VersionUnreadable, Wri
 from hsm_pool.partition.backup import bundle, contents
 from hsm_pool.partition.backup.bundle import Domain, Sealer, Snapshot
 from hsm_pool.partition.backup.contents import all_objects
-from hsm_pool.partition.core.cluster.restore import BATCH_RECORDS
+from hsm_pool.partition.core.cluster.restore import BATCH_OPERATIONS
 from hsm_pool.partition.core.model import (
     CertificateRecord,
     ObjectRecord,
@@ -263,7 +263,7 @@ def test_parts_and_batches_hold_everything_once() -> None:
     assert len(parts) > 1
     batches = contents.into_batches(big)
     assert [record for batch in batches for record in batch] == [r for entry in big for r in entry.records]
-    assert max(map(len, batches)) <= BATCH_RECORDS
+    assert max(map(len, batches)) <= BATCH_OPERATIONS
     assert contents.into_parts([]) == [()]
     assert contents.into_batches([]) == [()]
 

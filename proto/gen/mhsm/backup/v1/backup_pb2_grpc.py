@@ -103,7 +103,8 @@ class BackupServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def StartRestore(self, request, context):
-        """Puts the pool in restore mode. No keys are served until the restore ends.
+        """Puts the pool in restore mode. It rejects changes at once, and every request for a key from the commit
+        until the restore ends.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

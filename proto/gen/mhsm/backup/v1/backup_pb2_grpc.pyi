@@ -50,7 +50,9 @@ class BackupServiceStub:
     that starts either a backup or a restore.
     """
     StartRestore: _grpc.UnaryUnaryMultiCallable[_backup_pb2.StartRestoreRequest, _backup_pb2.StartRestoreResponse]
-    """Puts the pool in restore mode. No keys are served until the restore ends."""
+    """Puts the pool in restore mode. It rejects changes at once, and every request for a key from the commit
+    until the restore ends.
+    """
     StageRestorePart: _grpc.UnaryUnaryMultiCallable[_backup_pb2.StageRestorePartRequest, _backup_pb2.StageRestorePartResponse]
     """Stages one part. It is idempotent and can be sent to any partition. Part 0 is rejected with
     BACKUP_REFUSED if this pool is weaker than the backup's, unless the request accepts the exceptions.
@@ -86,7 +88,9 @@ class BackupServiceAsyncStub(BackupServiceStub):
     that starts either a backup or a restore.
     """
     StartRestore: _aio.UnaryUnaryMultiCallable[_backup_pb2.StartRestoreRequest, _backup_pb2.StartRestoreResponse]  # type: ignore[assignment]
-    """Puts the pool in restore mode. No keys are served until the restore ends."""
+    """Puts the pool in restore mode. It rejects changes at once, and every request for a key from the commit
+    until the restore ends.
+    """
     StageRestorePart: _aio.UnaryUnaryMultiCallable[_backup_pb2.StageRestorePartRequest, _backup_pb2.StageRestorePartResponse]  # type: ignore[assignment]
     """Stages one part. It is idempotent and can be sent to any partition. Part 0 is rejected with
     BACKUP_REFUSED if this pool is weaker than the backup's, unless the request accepts the exceptions.
@@ -149,7 +153,9 @@ class BackupServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _backup_pb2.StartRestoreRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_backup_pb2.StartRestoreResponse, _abc.Awaitable[_backup_pb2.StartRestoreResponse]]:
-        """Puts the pool in restore mode. No keys are served until the restore ends."""
+        """Puts the pool in restore mode. It rejects changes at once, and every request for a key from the commit
+        until the restore ends.
+        """
 
     @_abc_1.abstractmethod
     def StageRestorePart(

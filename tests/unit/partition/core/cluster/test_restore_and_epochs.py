@@ -152,7 +152,7 @@ def _records(key_id: str, versions: int) -> list[ObjectRecord | ObjectVersion]:
     )
 )
 def test_any_order_of_commands_keeps_the_rules(orders: list[str]) -> None:
-    """G2: clients cannot create, read or delete keys during a restore, and the phase never goes back."""
+    """G2: a restore rejects changes, and after its commit also reads. Its phase never goes back."""
     state = MutableState()
     do(state, create("old"))
     commands: dict[str, Command] = {
@@ -170,9 +170,16 @@ def test_any_order_of_commands_keeps_the_rules(orders: list[str]) -> None:
         in_progress = isinstance(record, RestoreRecord) and not record.phase.over
         restarted = order == "start" and not in_progress
         if in_progress:
-            for refused in (create("x"), DeleteObject(1, oid("old")), RestoreObject(*key("y"))):
+            has_old_key = state.get(object_name(oid("old")))  # an earlier restore may have removed it
+            deletion = [DeleteObject(1, oid("old"))] if has_old_key else []
+            for refused in (create("x"), *deletion, RestoreObject(*key("y"))):
                 with pytest.raises(RestoreState):
                     dispatch.apply(refused, Overlay(state))
+            if record.phase in (RestorePhase.REMOVING, RestorePhase.PLACING):
+                with pytest.raises(RestoreState):
+                    lifecycle.active_object(state, oid("old"))
+            elif has_old_key:
+                assert lifecycle.active_object(state, oid("old"))
         try:
             do(state, commands[order])
         except RestoreState:
