@@ -28,7 +28,7 @@ from hsm_pool.cli.common.output import format_count
 from hsm_pool.cli.common.progress import progress_bars
 from hsm_pool.cli.common.prompts import confirmed
 from hsm_pool.cli.common.runner import failure_of
-from hsm_pool.cli.common.suggestions import command_line_with
+from hsm_pool.cli.common.suggestions import command_line_with, with_pool_options
 from hsm_pool.cli.common.terminal import echo, warn
 from hsm_pool.cli.keys.key_output import resource
 from hsm_pool.client import backups, restore_advice
@@ -169,7 +169,7 @@ def check(
         failure = failure_of(error)
         if domain_file:
             partial_check = f"for a partial check without a pool:\n{command_line_with('--offline')}"
-            failure.next_steps += "\n" + partial_check
+            failure.next_steps += "\n" + with_pool_options(partial_check)
         raise failure from None
 
 

@@ -22,6 +22,7 @@ from hsm_pool import __version__
 from hsm_pool.cli.common.exit_codes import LOCKED, UNREACHABLE, fail
 from hsm_pool.cli.common.options import data_directory_option, json_option
 from hsm_pool.cli.common.runner import failure_of
+from hsm_pool.cli.common.suggestions import with_pool_options
 from hsm_pool.cli.common.terminal import echo, escape
 from hsm_pool.cli.pool import advice, hardening_status
 from hsm_pool.cli.pool.up import damaged_files
@@ -261,7 +262,7 @@ def table(rows: Sequence[PartitionStatus], console: Console) -> RenderableType:
             break
     if count == len(COLUMNS):
         return fitting
-    reported = f"{len(COLUMNS) - count} columns do not fit: mhsm status --json"
+    reported = f"{len(COLUMNS) - count} columns do not fit: {with_pool_options('mhsm status --json')}"
     return Group(fitting, Text(reported, no_wrap=True, overflow="ellipsis"))
 
 

@@ -10,6 +10,7 @@ from hsm_pool.cli.common.lazy import Deferred, LazyGroup
 from hsm_pool.cli.common.options import CommonOptions, as_administrator, request_id_option
 from hsm_pool.cli.common.output import format_count
 from hsm_pool.cli.common.request_filters import request_filters
+from hsm_pool.cli.common.suggestions import with_pool_options
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.common import durations, held_faults
 from hsm_pool.errors import MHSMError, VaultNotFound
@@ -130,7 +131,7 @@ def add(
 def list_(common: CommonOptions) -> None:
     """List the faults, and how many requests each has affected."""
     for hold in held_faults.read(common.data_dir):
-        echo(f"holding {hold}, until mhsm fault release", err=True)
+        echo(f"holding {hold}, until {with_pool_options('mhsm fault release')}", err=True)
     with common.connect() as pool:
         faults = pool.list_faults()
     if not faults:
