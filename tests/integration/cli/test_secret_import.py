@@ -91,7 +91,7 @@ def test_a_problem_in_the_last_line_prevents_every_write(vault: Vault) -> None:
         ('B="hunter2', "standard input: line 2: expected NAME=value"),
         (
             "GONE=hunter2",
-            f"soft-deleted; nothing was written\nnext: mhsm secret recover GONE --vault {vault.name}",
+            f"soft-deleted; nothing was written\nnext: mhsm secret recover 'GONE' --vault {vault.name}",
         ),
         ("WEB=hunter2", "line 2 (WEB): the name belongs to a certificate; nothing was written"),
     ):
