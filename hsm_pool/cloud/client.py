@@ -16,7 +16,7 @@ from hsm_pool import limits
 from hsm_pool.client import real_clock, tokens
 from hsm_pool.client.cloud_errors import CloudError
 from hsm_pool.client.connection import Connection, GatewayConnection
-from hsm_pool.common import effects
+from hsm_pool.common import effects, fault_exemption
 from hsm_pool.common.azure import azure_hosts
 
 _TIMEOUT_SECONDS: Final = 60.0
@@ -31,7 +31,8 @@ class CloudClient:
     """Sends JSON requests as one principal. Each method raises CloudError.
 
     ``token`` returns the access token for a resource, such as ``vault.azure.net``. It is called before the
-    first request to that resource. ``timeout_seconds`` limits each step of a request.
+    first request to that resource. ``timeout_seconds`` limits each step of a request. With
+    ``is_observer``, injected faults do not apply to the requests.
     """
 
     def __init__(
@@ -39,18 +40,25 @@ class CloudClient:
         gateway: GatewayConnection,
         token: Callable[[str], str],
         timeout_seconds: float = _TIMEOUT_SECONDS,
+        *,
+        is_observer: bool = False,
     ) -> None:
         self.gateway = gateway
         self._token = cache(token)
         self._timeout_seconds = timeout_seconds
+        self._headers = {"User-Agent": fault_exemption.USER_AGENT} if is_observer else {}
 
     @classmethod
-    def of_principal(cls, connection: Connection, name: str) -> CloudClient:
+    def of_principal(cls, connection: Connection, name: str, *, is_observer: bool = False) -> CloudClient:
         """Return a client that signs in as with ``mhsm run --as NAME``."""
         if connection.gateway is None:
             raise CloudError("this pool has no gateway")
         gateway = connection.gateway
-        return cls(gateway, lambda resource: sign_in(gateway, _credentials(connection, name), resource))
+        return cls(
+            gateway,
+            lambda resource: sign_in(gateway, _credentials(connection, name), resource),
+            is_observer=is_observer,
+        )
 
     @property
     def subscription(self) -> str:
@@ -62,7 +70,7 @@ class CloudClient:
     ) -> Document:
         """Send a request for a path with its query, and return the body of a successful response."""
         token = self._token(azure_hosts.data_plane_domain(host) or host)
-        headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
+        headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json", **self._headers}
         content = None if body is None else json.dumps(body, ensure_ascii=False, separators=(",", ":"))
         response = self._send(host, method, target, content, headers)
         if method != "GET":

@@ -8,6 +8,7 @@ It builds on the CLI's helpers. No other package imports it.
 - ``clients``, ``processes``: the console's connections to the pool; the commands that it runs.
 - ``monitor``, ``timeline``, ``audit_feed``: the live data behind the overview and the request log.
 - ``own_reads``: recognizes the console's own reads, which the request log hides.
+- ``faults``: the injected faults that a page names.
 - ``objects``, ``addresses``: one view of keys, secrets and certificates; their URLs and identifiers.
 - ``cloud``, ``directory``: the client for Resource Manager and Graph; the identities that Graph lists.
 - ``principals``, ``permissions``, ``assignments``: the names of principals; what a request needs, and which

@@ -90,7 +90,7 @@ def create_app(clients: Clients, sessions: Sessions, hosts: Iterable[str] = ()) 
             for section in SECTIONS
             for name, action in section.ACTIONS.items()
         ),
-        route("/vaults/{vault}/secrets/{name}/value", browse.reveal, "POST"),
+        route("/vaults/{vault}/secrets/{name}/value", browse.reveal, "GET", "POST"),
         *(route(path, page, "GET") for section in SECTIONS for path, page in section.PAGES.items()),
         route("/{anything:path}", _not_found, "GET"),
     ]

@@ -154,8 +154,9 @@ class Assignments:
 
     def _result(self, assignment: roles_pb2.RoleAssignment, role: Role, need: Need) -> str | None:
         scope = assignment.scope
-        covers = self.covers(scope, need.resource_scope if scope.startswith(PREFIXES) else need.scope)
-        if need.is_in_vault and need.scope == WHOLE_POOL and scope.startswith(PREFIXES):
+        wanted = need.resource_scope if scope.startswith(PREFIXES) else need.scope
+        covers = self.covers(scope, wanted or WHOLE_POOL)
+        if need.is_in_vault and not need.scope and scope.startswith(PREFIXES):
             covers = _covers_unknown_vault(scope)
         if not role.allows(need, scope):
             return LACKS if covers else None

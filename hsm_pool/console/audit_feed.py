@@ -40,35 +40,42 @@ class Filter:
     """
 
     operation: str = ""
-    identity: str = ""
+    identities: tuple[str, ...] = ("",)
+    """The alternatives for the caller; "" matches any."""
     key: str = ""
     result: str = ""
     tools: tuple[str, ...] = ()
     """The callers as which the simulator's own commands read the pool."""
 
-    def request(self, start: int, since: str = "") -> audit_pb2.QueryRecordsRequest:
+    @property
+    def result_type(self) -> str:
+        return "Failed" if self.result == "Denied" else self.result
+
+    def request(self, identity: str, start: int, since: str) -> audit_pb2.QueryRecordsRequest:
         """Build a request from index ``start`` with the filters that :meth:`admits` leaves out."""
         return audit_pb2.QueryRecordsRequest(
             start_index=start,
             from_time=since,
             operation_name=self.operation,
-            identity=self.identity,
+            identity=identity,
             key_name=self.key,
-            result_type="Failed" if self.result == "Denied" else self.result,
+            result_type=self.result_type,
         )
 
     def admits(self, record: AuditRecord, own_reads: OwnReads) -> bool:
         """Return whether a fetched audit record meets the filter conditions that partitions cannot check.
 
-        Unless the filter names an operation, these are hidden if they succeeded: routine operations, the
-        console's own reads and, without a filter for the caller, the lookups of the tools.
+        Unless the filter names an operation, the console's own reads are hidden if they were not denied. So
+        are successful routine operations and, without a filter for the caller, the lookups of the tools.
         """
         if self.result == "Denied":
             return record.code == "PERMISSION_DENIED"
-        if self.operation or not record.succeeded:
+        if self.operation or record.code == "PERMISSION_DENIED":
             return True
+        if not record.succeeded:
+            return not own_reads.includes(record)
         is_lookup = record.traits.lists or record.operation == "GetRestore"  # mhsm status sends it
-        if is_lookup and record.caller in self.tools and not self.identity:
+        if is_lookup and record.caller in self.tools and not any(self.identities):
             return False
         return not record.traits.routine and not own_reads.includes(record)
 
@@ -90,7 +97,7 @@ class AuditFeed:
     def __init__(self, own_reads: OwnReads) -> None:
         self._own_reads = own_reads
         self._lock = threading.Lock()
-        self._views: dict[tuple[Pool, Filter], dict[int, _Cursor]] = {}
+        self._views: dict[tuple[Pool, Filter], dict[tuple[int, str], _Cursor]] = {}
 
     def newest(self, pool: Pool, wanted: Filter) -> tuple[list[Entry], dict[int, str], list[str]]:
         """Return the most recent audit records that match the filter, together with any read errors.
@@ -107,16 +114,17 @@ class AuditFeed:
                 del self._views[next(iter(self._views))]
             errors: dict[int, MHSMError] = {}
             for partition in pool.connection.partitions:
-                cursor = cursors.setdefault(partition.index, _Cursor())
                 try:
-                    _advance(pool, partition.index, wanted, cursor, self._own_reads)
+                    for identity in wanted.identities:
+                        cursor = cursors.setdefault((partition.index, identity), _Cursor())
+                        _advance(pool, partition.index, identity, wanted, cursor, self._own_reads)
                 except (InvalidField, PermissionDenied):
                     raise
                 except MHSMError as error:
                     errors[partition.index] = error
-            if len(errors) == len(cursors):
+            if len(errors) == len(pool.connection.partitions):
                 raise errors[0]
-            damage = [message for cursor in cursors.values() for message in cursor.damage]
+            damage = list(dict.fromkeys(each for cursor in cursors.values() for each in cursor.damage))
             # A change is in all three logs. Prefer the copy of the partition that served it.
             entries = sorted(
                 (entry for cursor in cursors.values() for entry in cursor.records),
@@ -127,17 +135,19 @@ class AuditFeed:
         return ordered[:RECORDS_SHOWN], {index: error.message for index, error in errors.items()}, damage
 
 
-def _advance(pool: Pool, index: int, wanted: Filter, cursor: _Cursor, own_reads: OwnReads) -> None:
+def _advance(
+    pool: Pool, index: int, identity: str, wanted: Filter, cursor: _Cursor, own_reads: OwnReads
+) -> None:
     size = pool.call(audit_calls.get_checkpoint(), index).size  # not audited, unlike a query
     if size < cursor.next_index:  # the partition was replaced and has a new log
         cursor.next_index = 0
         cursor.records.clear()
         cursor.damage.clear()
-    if cursor.next_index and size <= cursor.next_index + 1:
-        return  # the only new record is that of the previous query
+    if cursor.next_index and size <= cursor.next_index + len(wanted.identities):
+        return  # the only new records are those of the previous queries
     for window in WINDOWS:
         start = max(cursor.next_index, size - window)
-        request = wanted.request(start, audit_calls.view_start(pool.connection))
+        request = wanted.request(identity, start, audit_calls.view_start(pool.connection))
         entries = read_entries(pool, index, request, cursor.report_damage)
         admitted = deque(
             (entry for entry in entries if wanted.admits(entry.record, own_reads)), RECORDS_SHOWN

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import json
-import shlex
 import threading
-from collections.abc import Sequence
+from functools import lru_cache
 from pathlib import Path
 from typing import Final
 
+import click
+
 from hsm_pool.cli.common.input_files import read_token
+from hsm_pool.client import command_lines
 from hsm_pool.client.connection import Connection, load_running
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.audit.audit_record import TOKEN_PREFIX
@@ -20,27 +22,18 @@ from security_domain.encoding import decode_lenient
 
 APPLICATION: Final = "application"
 ADMINISTRATOR: Final = "administrator"
-_WITHOUT_CALLER: Final = frozenset({"kill", "status", "up"})
-_WITHOUT_AS: Final = frozenset({"audit", "security-domain"})
-"""Command groups that always use the administrator's certificate, unless they are given a token."""
 
 
-class Operand(str):
-    """An argument that names an object and is never an option, although it may start with a hyphen."""
+@lru_cache(maxsize=256)
+def _options_of(*words: str) -> frozenset[str]:
+    """Return the options of the mhsm command whose name starts ``words``."""
+    from hsm_pool.cli.main import mhsm
 
-    __slots__ = ()
-
-
-def split_operands(words: Sequence[str]) -> tuple[list[str], list[str]]:
-    """Separate the object names that start with a hyphen from the other arguments of a command.
-
-    Return two lists. The first has the other arguments. The second has "--" followed by those names, so that
-    they are not parsed as options. It is empty if there are no such names.
-    """
-    moved = [isinstance(word, Operand) and word.startswith("-") for word in words]
-    start = [word for word, moves in zip(words, moved, strict=True) if not moves]
-    end = [word for word, moves in zip(words, moved, strict=True) if moves]
-    return start, ["--", *end] if end else []
+    command: click.Command | None = mhsm
+    for word in words:
+        if isinstance(command, click.Group):
+            command = command.get_command(click.Context(command), word)
+    return frozenset(option for parameter in (command.params if command else ()) for option in parameter.opts)
 
 
 def token_caller(token: str) -> str:
@@ -61,19 +54,11 @@ class Clients:
     that is "", each request uses the default certificate of the equivalent mhsm command.
     """
 
-    def __init__(
-        self,
-        data_directory: Path,
-        client: str = "",
-        token_file: Path | None = None,
-        *,
-        show_data_directory: bool = False,
-    ) -> None:
+    def __init__(self, data_directory: Path, client: str = "", token_file: Path | None = None) -> None:
         self.data_directory = data_directory
         self.token_file = token_file
         self.own_reads = OwnReads()
         self._client = client
-        self._show_data_directory = show_data_directory
         self._lock = threading.Lock()
         self._pools: dict[tuple[str, float | None], Pool] = {}
         self._replaced: list[Pool] = []
@@ -100,10 +85,11 @@ class Clients:
         """Return the ID of the principal that the console's requests authenticate as.
 
         The ID is ``client/NAME``, where NAME is the value of the console's --as option, or ``default`` if
-        that option was not given. If the console uses a bearer token, return the placeholder "OBJECT-ID"
-        instead.
+        that option was not given. If the console uses a bearer token, return a placeholder instead.
         """
-        return "OBJECT-ID" if self.token_file else f"client/{self._client or default}"
+        return (
+            command_lines.Placeholder("OBJECT_ID") if self.token_file else f"client/{self._client or default}"
+        )
 
     def read_token(self) -> str | None:
         return read_token(self.token_file, TOKEN_BYTES_MAX) if self.token_file else None
@@ -138,19 +124,16 @@ class Clients:
         """Return a new client of the other region, which the caller must close."""
         return Pool.connect(region, self._client or ADMINISTRATOR, token=self.read_token())
 
-    def options(self, words: Sequence[str], *, own_identity: bool = True) -> list[str]:
-        """Return the options that select the pool and, with ``own_identity``, the identity of the console."""
-        options = ["--data-dir", str(self.data_directory)] if self._show_data_directory else []
-        if not own_identity or words[0] != "mhsm" or words[1] in _WITHOUT_CALLER:
-            return options
-        if self.token_file:
-            return [*options, "--token-file", str(self.token_file)]
-        return [*options, "--as", self._client] if self._client and words[1] not in _WITHOUT_AS else options
+    def for_pool(self, line: str) -> str:
+        """Make a command select the pool. The user pastes it into a shell with an unknown environment."""
+        return command_lines.for_pool(line, self.data_directory)
 
-    def command(self, *words: str, own_identity: bool = True) -> str:
-        """Return a command line for display, with the result of :meth:`options`."""
-        start, end = split_operands(words)
-        return shlex.join([*start, *self.options(words, own_identity=own_identity), *end])
+    def command(self, *words: str) -> str:
+        """Return a command line that selects the pool and, if it can, the console's identity."""
+        line = self.for_pool(command_lines.join(words))
+        option, value = ("--token-file", self.token_file) if self.token_file else ("--as", self._client)
+        takes_it = value and words[0] == "mhsm" and option in _options_of(*words[1:4])
+        return command_lines.with_option(line, option, value) if takes_it else line
 
     def close(self) -> None:
         with self._lock:

@@ -69,7 +69,7 @@ class Cloud:
 
     @cached_property
     def _client(self) -> CloudClient:
-        return CloudClient(self._gateway, self._token, _TIMEOUT_SECONDS)
+        return CloudClient(self._gateway, self._token, _TIMEOUT_SECONDS, is_observer=True)
 
     def _sign_in(self, resource: str) -> str:
         gateway = self._gateway

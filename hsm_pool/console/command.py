@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
-from click.core import ParameterSource
 
 from hsm_pool.cli.common.exit_codes import USAGE, fail
 from hsm_pool.cli.common.input_files import read_token
@@ -74,10 +73,8 @@ _SHUTDOWN_SECONDS = 3
 @click.option("--token-file", type=EXISTING_FILE, help="Bearer token to use in place of a certificate.")
 @data_directory_option
 @json_option
-@click.pass_context
 @typed_errors
 def console(
-    context: click.Context,
     no_browser: bool,
     port: int,
     listen: str,
@@ -108,8 +105,7 @@ def console(
     family = socket.AF_INET6 if address.version == 6 else socket.AF_INET
     with socket.create_server((str(address), port), family=family) as listener:
         port = listener.getsockname()[1]
-        explicit = context.get_parameter_source("data_dir") is ParameterSource.COMMANDLINE
-        clients = Clients(data_dir.absolute(), client, token_file, show_data_directory=explicit)
+        clients = Clients(data_dir.absolute(), client, token_file and token_file.absolute())
         sessions = Sessions("mhsm-console", secret)
         app = create_app(clients, sessions, hosts)
         host = "localhost" if address.is_unspecified else f"[{address}]" if address.version == 6 else address

@@ -5,18 +5,19 @@ Each form shows the equivalent mhsm command. A destructive one also asks for con
 
 from __future__ import annotations
 
+import json
 import re
-import shlex
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final, Literal
 
 from starlette.responses import RedirectResponse, Response
 
-from hsm_pool.console.clients import Clients, split_operands
+from hsm_pool.client.command_lines import Operand, Placeholder, join
+from hsm_pool.console.clients import Clients
 from hsm_pool.console.problems import EXPECTED, Problem
 from hsm_pool.console.sessions import Notice
-from hsm_pool.console.text import quote
 from hsm_pool.console.visit import Visit
 from hsm_pool.errors import InvalidField
 
@@ -37,8 +38,8 @@ class Field:
     kind: Literal["text", "date", "number", "lines", "secret", "certificates"] = "text"
     """The type of the input.
 
-    For "lines", the command repeats the option for each line. A "secret" keeps its surrounding
-    whitespace. After an error, a "certificates" field is sent back with only its PEM certificates.
+    For "lines", the command repeats the option for each line. A "secret" is read exactly as it was
+    entered. After an error, a "certificates" field is sent back with only its PEM certificates.
     """
     required: bool = False
     default: str = ""
@@ -66,16 +67,21 @@ class Field:
         values = lines(value) if self.kind == "lines" else [value] if value else []
         values = [self.aliases.get(each, each) for each in values]
         if not values and self.required:
-            values = [self.name.upper()]
-        option = "--" if not self.option and value.startswith("-") else self.option
-        return " ".join(f"{option} {quote(each)}".lstrip() for each in values) or self.when_empty
+            values = [Placeholder(self.name.upper())]
+        if not self.option:
+            return join(each if isinstance(each, Placeholder) else Operand(each) for each in values)
+        return join(word for each in values for word in (self.option, each)) or self.when_empty
 
 
 @dataclass(frozen=True, slots=True)
 class Done:
-    """An action's message, and the URL to redirect to if that is not the form's ``back``."""
+    """An action's message, and the URL to redirect to if that is not the form's ``back``.
 
-    text: str
+    An action that continues in the background has no message, which would outlast it. The page that follows
+    shows its progress instead.
+    """
+
+    text: str = ""
     location: str = ""
 
 
@@ -100,12 +106,12 @@ class Form:
     @property
     def start(self) -> str:
         """The start of the mhsm command that does the same as this form, without the fields' arguments."""
-        return shlex.join(split_operands(self.words)[0])
+        return join(word for word in self.words if not (isinstance(word, Operand) and word.startswith("-")))
 
     def ending(self, clients: Clients) -> str:
         """Return the end of the form's equivalent mhsm command, after the arguments that its fields add."""
         second = f" && {clients.command(*self.then)}" if self.then else ""
-        return (shlex.join([*clients.options(self.words), *split_operands(self.words)[1]]) + second).strip()
+        return (clients.command(*self.words).removeprefix(self.start) + second).strip()
 
     def command(self, clients: Clients, values: Values) -> str:
         arguments = [each.arguments(values[each.name]) for each in self.fields]
@@ -119,7 +125,7 @@ Action = Callable[[Visit], Form]
 
 def choices(option: str, names: Sequence[str]) -> dict[str, str]:
     """Map each name of a drop-down field to ``option NAME``, which it adds to the displayed command."""
-    return {name: shlex.join([option, name]) for name in names}
+    return {name: join([option, name]) for name in names}
 
 
 def lines(value: str) -> list[str]:
@@ -144,13 +150,13 @@ def handle(visit: Visit, action: Action) -> Response:
     try:
         opened = form = action(visit)
         values = _read_values(form, visit.form)
-        _validate(form, values, visit.form.get("confirm", ""))
+        _validate(form, values, visit.form)
         done = form.run({each.name: _resolve(each, values[each.name]) for each in form.fields})
     except EXPECTED as error:
         if opened is None:
             raise
         return _render(visit, opened, _read_values(opened, visit.form), visit.problem(error))
-    visit.session.notice = Notice(done.text, form.command(visit.clients, values))
+    visit.session.notice = Notice(done.text, form.command(visit.clients, values)) if done.text else None
     return RedirectResponse(done.location or form.back, 303)
 
 
@@ -167,8 +173,16 @@ def _read_values(form: Form, sent: Values) -> dict[str, str]:
     values = {}
     for each in form.fields:
         value = sent.get(each.name, "").replace("\r\n", "\n")  # browsers send every line break as CRLF
-        values[each.name] = value if each.kind == "secret" else value.strip()
+        values[each.name] = _exact(sent, each.name) or value if each.kind == "secret" else value.strip()
     return values
+
+
+def _exact(sent: Values, name: str) -> str:
+    """Return the value that console.js has sent as JSON, in which browsers change no line end, or ""."""
+    with suppress(ValueError, RecursionError):
+        if isinstance(value := json.loads(sent.get(f"{name}_json", "")), str):
+            return value.encode().decode()  # a lone surrogate has no UTF-8 form
+    return ""
 
 
 def _resolve(source: Field, value: str) -> str:
@@ -176,7 +190,8 @@ def _resolve(source: Field, value: str) -> str:
     return value if source.kind == "lines" else source.aliases.get(value, value)
 
 
-def _validate(form: Form, values: Values, confirmation: str) -> None:
+def _validate(form: Form, values: Values, sent: Values) -> None:
+    confirmation = sent.get("confirm", "")
     if form.typed_confirmation and confirmation.strip() != form.typed_confirmation:
         raise InvalidField(
             f"this action must be confirmed by typing {form.typed_confirmation}", field="confirm"
@@ -186,5 +201,9 @@ def _validate(form: Form, values: Values, confirmation: str) -> None:
     for each in form.fields:
         if each.required and not values[each.name]:
             raise InvalidField(f"{each.label} is required", field=each.name)
+        if each.kind == "secret" and "\n" in sent.get(each.name, ""):
+            raise InvalidField(
+                "a browser without JavaScript changes line ends: use the command below", field=each.name
+            )
         if each.choices is not None and values[each.name] not in each.choices:
             raise InvalidField(f"{each.label} must be one of the listed choices", field=each.name)

@@ -18,6 +18,8 @@ from typing import Any, Final, TypeVar
 from hsm_pool.client.calls import Call
 from hsm_pool.client.connection import Connection
 from hsm_pool.client.pool import Pool
+from hsm_pool.client.transport.token_cache import Metadata
+from hsm_pool.common import fault_exemption
 from hsm_pool.common.audit.audit_record import AuditRecord
 from hsm_pool.partition.services.pipeline.operations import OPERATIONS
 
@@ -57,13 +59,19 @@ class OwnReads:
 
 
 class ConsolePool(Pool):
-    """A client that notes its reads in ``own_reads``. ``caller`` is its identity in the audit log."""
+    """A client that notes its reads in ``own_reads``, and to which injected faults do not apply.
+
+    ``caller`` is its identity in the audit log.
+    """
 
     def __init__(
         self, connection: Connection, client: str, own_reads: OwnReads, caller: str, **options: Any
     ) -> None:
         super().__init__(connection, client, **options)
         self._own_reads, self._caller = own_reads, caller
+
+    def _metadata(self) -> Metadata:
+        return (*(super()._metadata() or ()), fault_exemption.METADATA)
 
     def _run(self, call: Call[T]) -> T:
         with self._record_read(call):

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
+from hsm_pool.client.command_lines import Placeholder
 from hsm_pool.common.audit.audit_record import AuditRecord
 from hsm_pool.partition.core.access.roles import (
     BUILT_IN_ROLES,
@@ -27,6 +29,8 @@ _MANAGEMENT_ACTIONS: Final = {
         "VaultDelete": "delete",
     }.items()
 }
+_KEY_URI: Final = re.compile(r"https://[^/]+/(?:deleted)?keys/([0-9A-Za-z-]+)", re.IGNORECASE)
+"""The record of a REST request that was denied before it was parsed has the key only in its URI."""
 _RULES: Final = {rule.audit_name: rule for rule in operations.OPERATIONS.values() if rule.actions}
 
 
@@ -34,6 +38,7 @@ _RULES: Final = {rule.audit_name: rule for rule in operations.OPERATIONS.values(
 class Need:
     action: Action
     scope: str
+    """Empty if the audit record does not say which vault or object the request was for."""
     management_action: str = ""
     """The action on ``vault`` that suffices instead, for a request to Resource Manager."""
     vault: str = ""
@@ -57,6 +62,7 @@ class Grant:
     action: str
     role: str
     scope: str
+    """Empty if it is unknown. The user must then enter one, because a wider scope would grant too much."""
 
     @property
     def vault(self) -> str:
@@ -65,22 +71,30 @@ class Grant:
 
     @property
     def words(self) -> tuple[str, ...]:
-        options = ("--role", self.role, "--assignee", self.principal, "--scope", self.scope)
+        options = (
+            "--role",
+            self.role,
+            "--assignee",
+            self.principal,
+            "--scope",
+            self.scope or Placeholder("SCOPE"),
+        )
         return ("mhsm", "role", "assignment", "create", *options)
 
 
-def for_error(metadata: Mapping[str, str], principal: str, vault: str) -> list[Grant]:
+def for_error(metadata: Mapping[str, str], principal: str, vault: str, scope: str = "") -> list[Grant]:
     """Return the role assignments that would allow a request for which the console got PermissionDenied.
 
     ``metadata`` is the error's metadata. ``vault`` is the request's vault, or "" for the Managed HSM.
+    ``scope`` is that of its object, if it has one.
     """
     action = _ACTIONS.get(metadata.get("action", "").partition(" or ")[0])
-    if action is None:
+    if action is None or "address" in metadata:  # only firewalls name it
         return []
     if vault:
         action = operations.in_vault("", action)
     widest = f"/vaults/{vault}" if vault and isinstance(action, VaultAction) else WHOLE_POOL
-    return _grants(principal, action, metadata.get("scope", widest))
+    return _grants(principal, action, metadata.get("scope", scope or widest))
 
 
 def for_record(record: AuditRecord, principal: str) -> list[Grant]:
@@ -93,9 +107,8 @@ def for_record(record: AuditRecord, principal: str) -> list[Grant]:
 def needs_of(record: AuditRecord) -> list[Need]:
     """Return what the request in an audit record needed.
 
-    If the caller lacks the data action at every scope, the request is denied before it is parsed. Its audit
-    record then does not name the object, and for gRPC it does not name the vault either. A key operation
-    could therefore have been meant for the Managed HSM or for a vault, so one need is returned for each case.
+    The record of a denied stream or batch names neither a vault nor an object. It could have been meant for
+    the Managed HSM or for a vault, so one need is returned for each case.
     """
     rule = _RULES.get(record.operation)
     if rule is None or record.denied_by_firewall:  # no role would have helped
@@ -105,14 +118,21 @@ def needs_of(record: AuditRecord) -> list[Need]:
     name = record.object_id
     if "/" in name:
         return [Need(in_vault, f"/vaults/{name}")]
+    if not record.vault and (addressed := _KEY_URI.match(record.uri)):
+        name = name or addressed[1]
     if name and rule.scoped:
         return [Need(action, f"/keys/{name}")]
     if record.vault and isinstance(in_vault, VaultAction):
         return [Need(in_vault, f"/vaults/{record.vault}")]
     if record.vault and rule.audit_name in _MANAGEMENT_ACTIONS:
         return [Need(action, WHOLE_POOL, _MANAGEMENT_ACTIONS[rule.audit_name], record.vault)]
-    scope = record.role_scope or WHOLE_POOL
-    return [Need(each, scope) for each in dict.fromkeys((action, in_vault))]
+    if record.role_scope:
+        return [Need(action, record.role_scope)]
+    is_for_hsm = bool(record.uri) or list(record.checked_actions) == [action.full_name]
+    return [
+        Need(each, "" if rule.scoped or isinstance(each, VaultAction) else WHOLE_POOL)
+        for each in dict.fromkeys((action, action if is_for_hsm else in_vault))
+    ]
 
 
 def _grants(principal: str, action: Action, scope: str) -> list[Grant]:

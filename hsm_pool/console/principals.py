@@ -10,6 +10,9 @@ from hsm_pool.common.guids import GUID
 from hsm_pool.data_directory.development_client import PRINCIPAL_NAME
 from hsm_pool.errors import InvalidField
 
+_CONTROLLER = "fabric"
+"""The only caller in the audit log without a prefix."""
+
 
 class Principals:
     """The names of a pool's principals.
@@ -36,10 +39,16 @@ class Principals:
         """Like :meth:`label`, but return only a name that forms accept."""
         return self._names.get(principal.removeprefix(TOKEN_PREFIX), principal)
 
-    def caller(self, text: str) -> str:
-        """Convert a name or an object ID to a caller in the audit log. Other text is unchanged."""
+    def callers(self, text: str) -> list[str]:
+        """Return the callers in the audit log that a filter stands for.
+
+        A name stands for both the bearer token and the client certificate, because --as selects either.
+        """
         principal = self.ids.get(text, text)
-        return TOKEN_PREFIX + principal.lower() if GUID.fullmatch(principal) else principal
+        found = [TOKEN_PREFIX + principal.lower() if GUID.fullmatch(principal) else principal]
+        if not PRINCIPAL_NAME.fullmatch(text) or GUID.fullmatch(text) or text == _CONTROLLER:
+            return found
+        return list(dict.fromkeys([*(found if text in self.ids else []), f"client/{text}"]))
 
 
 def require_id(text: str, field: str) -> str:

@@ -11,9 +11,17 @@ from hsm_pool.cli.common.exit_codes import LOCKED, UNKNOWN, UNREACHABLE, Failure
 from hsm_pool.cli.common.failures import failure_of
 from hsm_pool.cli.common.suggestions import hint_lines
 from hsm_pool.client.cloud_errors import CloudError
-from hsm_pool.client.connection import NoClient, NoConnection
+from hsm_pool.client.connection import NoClient, NoConnection, PoolStarting
 from hsm_pool.console import permissions
-from hsm_pool.errors import MHSMError, NotActivated, PermissionDenied, Unauthenticated
+from hsm_pool.errors import (
+    InternalError,
+    MHSMError,
+    NotActivated,
+    Overloaded,
+    PermissionDenied,
+    Unauthenticated,
+    VaultReadOnly,
+)
 from security_domain.errors import SecurityDomainError
 
 EXPECTED: Final = (MHSMError, SecurityDomainError, NoConnection, NoClient, OSError, click.ClickException)
@@ -25,7 +33,7 @@ class Problem:
     """Why a page or an action failed, and what to do about it."""
 
     kind: str
-    """locked, unreachable, forbidden, missing or failed."""
+    """locked, unreachable, forbidden, missing, injected or failed."""
     status: int
     title: str
     message: str
@@ -33,13 +41,16 @@ class Problem:
     grants: list[permissions.Grant] = field(default_factory=list)
 
 
-def problem_of(error: Exception, principal: str = "", vault: str = "") -> Problem:
+def problem_of(error: Exception, principal: str = "", vault: str = "", scope: str = "") -> Problem:
     """Convert an error to a Problem for display. ``error`` must be of a type listed in ``EXPECTED``.
 
-    For a permission error, ``principal`` and ``vault`` are used to suggest a role assignment.
+    For a permission error, the other arguments are passed to :func:`permissions.for_error`.
     """
+    # Firmware before 2.0 injects faults into the console's requests too.
+    if isinstance(error, MHSMError) and ("fault_id" in error.metadata or isinstance(error, VaultReadOnly)):
+        return Problem("injected", 503, "A test has injected a fault", error.message, ["mhsm fault list"])
     if isinstance(error, PermissionDenied):
-        grants = permissions.for_error(error.metadata, principal, vault)
+        grants = permissions.for_error(error.metadata, principal, vault, scope)
         return Problem("forbidden", 403, "Access denied", error.message, grants=grants)
     if isinstance(error, CloudError):
         return Problem("failed", 502, "The local cloud is not available", str(error), ["mhsm status"])
@@ -50,8 +61,13 @@ def problem_of(error: Exception, principal: str = "", vault: str = "") -> Proble
     if failure.exit_code == LOCKED:
         title = "The pool is not activated" if isinstance(error, NotActivated) else "The pool is locked"
         return Problem("locked", 503, title, message)
+    if isinstance(error, Overloaded):
+        return Problem("failed", 503, "The pool is busy", f"{message}; retry in {error.retry_seconds:g} s")
+    if isinstance(error, InternalError) and error.definite:
+        return Problem("failed", 502, "The pool has an internal error", message, steps)
     if failure.exit_code == UNREACHABLE:
-        return Problem("unreachable", 503, "The pool is unreachable", message, steps)
+        title = "The pool is starting" if isinstance(error, PoolStarting) else "The pool is unreachable"
+        return Problem("unreachable", 503, title, message, steps)
     if failure.exit_code == UNKNOWN:
         return Problem("failed", 502, "The outcome is unknown", f"{message}; check before you retry")
     if isinstance(error, MHSMError) and error.code == "NOT_FOUND":

@@ -7,7 +7,6 @@ The escapes are those that ``mhsm`` prints.
 from __future__ import annotations
 
 import re
-import shlex
 
 from markupsafe import Markup
 
@@ -27,25 +26,14 @@ def neutralize_block(text: str) -> str:
     return re.sub(r"[^\t\r\n]+", lambda run: escape(run[0]), text)
 
 
+def with_symbols(text: str) -> str:
+    """Replace the characters that a textarea cannot hold with their symbols, as console.js does."""
+    return text.replace("\r", "\u240d").replace("\0", "\u2400")
+
+
 def exact(text: str) -> Markup:
     """Return HTML that the browser parses back to ``text``, including its control characters.
 
     Use this only for text that is neutralized or invisible, or that the user has just typed.
     """
     return Markup.escape(text).replace("\r", Markup("&#13;"))  # browsers turn a literal CR into LF
-
-
-def quote(word: str) -> str:
-    """Quote a word for a shell. Control characters are written as visible escapes that the shell decodes.
-
-    console.js has the same logic.
-    """
-    if escape(word) == word:
-        return shlex.quote(word)
-    parts = (
-        each
-        if escape(each) == each and each not in "\\'"
-        else "".join(map(r"\x{:02x}".format, each.encode()))
-        for each in word
-    )
-    return f"$'{''.join(parts)}'"

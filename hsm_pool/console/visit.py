@@ -14,13 +14,13 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 
 from hsm_pool.cli.common.suggestions import COMMAND
-from hsm_pool.client import principal_names
+from hsm_pool.client import command_lines, principal_names
 from hsm_pool.client.cloud_errors import CloudError
 from hsm_pool.client.connection import NoConnection
 from hsm_pool.client.pool import Pool
 from hsm_pool.console import assignments, directory, text
 from hsm_pool.console.audit_feed import AuditFeed, Verification
-from hsm_pool.console.clients import APPLICATION, Clients, Operand
+from hsm_pool.console.clients import APPLICATION, Clients
 from hsm_pool.console.cloud import Cloud
 from hsm_pool.console.monitor import Monitor
 from hsm_pool.console.principals import Principals
@@ -42,7 +42,7 @@ def url(path: str, **query: object) -> str:
 
 def _sentence(message: str) -> str:
     """Add a period to a message, and capitalize it unless it starts with an identifier."""
-    message = message if message.endswith((".", "?")) else f"{message}."
+    message = message if message.endswith((".", "?", ":")) else f"{message}."
     return message[0].upper() + message[1:] if message.partition(" ")[0].isalpha() else message
 
 
@@ -59,9 +59,13 @@ _TEMPLATES: Final = jinja2.Environment(
     trim_blocks=True,
     lstrip_blocks=True,
 )
-_TEMPLATES.globals.update(url=url, operand=Operand)
+_TEMPLATES.globals.update(
+    url=url, operand=command_lines.Operand, join=command_lines.join, placeholders=command_lines.placeholders
+)
 _TEMPLATES.filters.update(sentence=_sentence, time=_time, number="{:,}".format, scope=assignments.describe)
-_TEMPLATES.filters.update(exact=text.exact, neutralize_block=text.neutralize_block)
+_TEMPLATES.filters.update(
+    exact=text.exact, neutralize_block=text.neutralize_block, with_symbols=text.with_symbols
+)
 _TEMPLATES.tests["command"] = COMMAND.match
 
 
@@ -97,6 +101,8 @@ class Visit:
     section: str = ""
     """The highlighted entry of the navigation."""
     vault: str = ""
+    object_scope: str = ""
+    """The scope of the key, secret or certificate that the page is about."""
     tab: str = ""
     """The highlighted tab of the vault."""
     trail: list[tuple[str, str]] = field(default_factory=list)
@@ -160,7 +166,7 @@ class Visit:
         return valid_number(self.parameter(parameter), parameter, maximum)
 
     def problem(self, error: Exception) -> Problem:
-        return problem_of(error, self.clients.principal(self._caller), self.vault)
+        return problem_of(error, self.clients.principal(self._caller), self.vault, self.object_scope)
 
     def render(self, template: str, status: int = 200, **values: Any) -> Response:
         notice = None
@@ -173,7 +179,6 @@ class Visit:
             pool_id, pool_name = connection.pool_id, connection.gateway.hsm_name if connection.gateway else ""
         except NoConnection:
             pool_id = pool_name = ""
-        command = self.clients.command
         return render(
             self.request,
             template,
@@ -182,7 +187,7 @@ class Visit:
             notice=notice,
             pool_id=pool_id,
             pool_name=pool_name,
-            command=command,
+            command=self.clients.command,
             **values,
         )
 

@@ -8,19 +8,19 @@ from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
-from starlette.responses import Response
+from starlette.responses import RedirectResponse, Response
 
 from hsm_pool.client import calls
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.azure.secret_properties import PROPERTIES
 from hsm_pool.common.keys.key_kinds import KeyOperation
-from hsm_pool.console import addresses, objects
+from hsm_pool.console import addresses, faults, objects
 from hsm_pool.console.clients import APPLICATION
 from hsm_pool.console.forms import Action
 from hsm_pool.console.objects import CERTIFICATE, KEY, KINDS, SECRET, Kind
 from hsm_pool.console.problems import EXPECTED
-from hsm_pool.console.visit import Page, Visit
-from hsm_pool.errors import PermissionDenied
+from hsm_pool.console.visit import Page, Visit, url
+from hsm_pool.errors import KeyNotFound, PermissionDenied
 from hsm_pool.partition.pki import certificate_reading
 from mhsm.keys.v1 import keys_pb2
 
@@ -28,6 +28,8 @@ from mhsm.keys.v1 import keys_pb2
 def select_vault(visit: Visit, kind: Kind) -> str:
     """Return the URL's vault, or "" for the Managed HSM, and set the visit's vault, menu and breadcrumbs."""
     vault = visit.vault = visit.name("vault", required=kind is not KEY)
+    if name := visit.name("name", required=False):
+        visit.object_scope = kind.path(vault, name)
     visit.section = "vaults" if vault else "keys"
     visit.trail = [("Vaults", "/vaults")] if vault else []
     return vault
@@ -48,6 +50,7 @@ def _list(kind: Kind, visit: Visit) -> Response:
     words = ["mhsm", kind.noun, "list-deleted" if deleted else "list", *vault_option(vault)]
     return visit.render(
         "objects.html",
+        faults=faults.active_in(visit.clients, vault),
         urls=addresses.urls(pool.connection, vault),
         kind=kind,
         items=items,
@@ -86,14 +89,28 @@ def _show(kind: Kind, visit: Visit, status: int = 200, **revealed: Any) -> Respo
         is_downloadable=bool(
             selected.public_key_der if kind is KEY else kind is CERTIFICATE and selected.thumbprint
         ),
-        managed=kind is SECRET and selected.managed,
+        managed=selected.managed if kind is SECRET else kind is KEY and _has_certificate(pool, vault, name),
+        faults=faults.active_in(visit.clients, vault),
         **{"value": None, "problem": None, **revealed},
     )
 
 
+def _has_certificate(pool: Pool, vault: str, name: str) -> bool:
+    """Return whether a key belongs to a certificate. Unlike a secret, it has no field that says so."""
+    with suppress(KeyNotFound, PermissionDenied):
+        return bool(vault) and any(
+            True for _ in pool.list_certificate_versions(CERTIFICATE.resource(vault, name))
+        )
+    return False
+
+
 def reveal(visit: Visit) -> Response:
     """Show the page of a secret version with its value revealed. No other page reads secret values."""
-    name = SECRET.resource(select_vault(visit, SECRET), visit.name("name"), visit.name("version"))
+    vault = select_vault(visit, SECRET)
+    if visit.request.method != "POST":  # the address was reopened, which must not reveal the value
+        page = SECRET.path(vault, visit.name("name"))
+        return RedirectResponse(url(page, version=visit.name("version", required=False)), 303)
+    name = SECRET.resource(vault, visit.name("name"), visit.name("version"))
     try:
         value = visit.pool(APPLICATION).get_secret(name).value
     except EXPECTED as error:

@@ -12,9 +12,9 @@ from typing import Final
 
 from starlette.responses import Response
 
-from hsm_pool.cli.security_domain import ceremony_progress
 from hsm_pool.cli.security_domain.begin_ceremony_commands import require_no_ceremony
 from hsm_pool.client import calls
+from hsm_pool.client.command_lines import Placeholder
 from hsm_pool.client.pool import Pool
 from hsm_pool.console.clients import ADMINISTRATOR, Clients
 from hsm_pool.console.forms import PEM_CERTIFICATE, Action, Done, Field, Form, Values
@@ -31,7 +31,6 @@ from security_domain.fingerprints import words
 _PATH: Final = "/ceremonies"
 _COMMAND: Final = ("mhsm", "security-domain")
 _POLL_SECONDS: Final = 3.0
-_FILE_STEM = re.compile(r"\w[\w.-]*")
 _ATTEMPT_ID = re.compile(r"[0-9a-f]{32}")
 
 
@@ -77,7 +76,7 @@ def _progress(ceremony: security_domain_pb2.Ceremony, clients: Clients) -> _Prog
     file = ceremony.security_domain_file
     for entry in container.parse(file).officers if file else ():
         name = officers.common_name(entry.certificate_der) or f"Officer {entry.index}"
-        key = f"{name}.key" if _FILE_STEM.fullmatch(name) else ceremony_progress.OFFICER_KEY
+        key = Placeholder(f"KEY_FILE_{entry.index}")
         files = ("--attempt", attempt, "--security-domain", domain, "--officer-key", key)
         submitted = entry.thumbprint in ceremony.accepted_officers
         rows.append(
@@ -135,6 +134,11 @@ def _partition(visit: Visit, state: str) -> int:
     return next((row.index for row in rows if row.state == state and not row.store_disk_lost), 0)
 
 
+def _new_file(stem: str) -> str:
+    """Return a file name that the command of an earlier ceremony has not used."""
+    return f"{stem}-{datetime.now(UTC):%Y%m%d-%H%M%S}.json"
+
+
 def _idle_pool(visit: Visit) -> Pool:
     require_no_ceremony(visit.pool(ADMINISTRATOR, _POLL_SECONDS), range(PARTITIONS))
     return visit.pool(ADMINISTRATOR)
@@ -154,7 +158,7 @@ def _activate(visit: Visit) -> Form:
         required = valid_number(values["required"], "quorum", officers.OFFICERS_MAX)
         officers.check_officers(certificates, required)
         _idle_pool(visit).download_security_domain(certificates, required, partition=partition)
-        return Done("Began the activation. Every officer must now submit a share.")
+        return Done()
 
     fields = [
         Field(
@@ -162,14 +166,15 @@ def _activate(visit: Visit) -> Form:
             "Officers' certificates",
             kind="certificates",
             required=True,
-            help="3 to 10 certificates in PEM, without private keys. For a rehearsal: mhsm officers create.",
+            help="3 to 10 certificates in PEM, without private keys.",
         ),
         Field(
             "required", "Quorum", "--required", "number", True, "2", "How many officers can unlock the pool."
         ),
     ]
-    command = [*_COMMAND, "download", "--partition", str(partition), "--output", "security-domain.json"]
-    command += ["--attempt-output", "activation.json", *(["--officer", "FILE"] * 3)]
+    command = [*_COMMAND, "download", "--partition", str(partition), "--output", _new_file("security-domain")]
+    command += ["--attempt-output", _new_file("activation")]
+    command += [word for number in (1, 2, 3) for word in ("--officer", Placeholder(f"CERTIFICATE_{number}"))]
     description = "The pool creates its security domain and splits it among the officers."
     return Form("Activate the pool", "Begin", command, run, _PATH, description, fields)
 
@@ -182,9 +187,10 @@ def _unlock(visit: Visit) -> Form:
         # At a new pool, the same request would begin the recovery of another pool.
         if read_status_rows(pool, pool.connection)[partition].state != "LOCKED":
             raise InvalidField("cannot start an unlock ceremony: the pool is not locked")
-        return Done(f"Began the unlock. It needs {pool.init_recovery(partition).required} shares.")
+        pool.init_recovery(partition)
+        return Done()
 
-    command = [*_COMMAND, "init-recovery", "--partition", str(partition), "--output", "attempt.json"]
+    command = [*_COMMAND, "init-recovery", "--partition", str(partition), "--output", _new_file("attempt")]
     description = "A partition creates a one-time exchange key and waits for a quorum of officers."
     return Form("Unlock the pool", "Begin", command, run, _PATH, description)
 
@@ -193,10 +199,10 @@ def _verify(visit: Visit) -> Form:
     partition = _partition(visit, "SERVING")
 
     def run(_: Values) -> Done:
-        required = _idle_pool(visit).verify_security_domain(partition).required
-        return Done(f"Began the proof of quorum. It needs {required} shares.")
+        _idle_pool(visit).verify_security_domain(partition)
+        return Done()
 
-    command = [*_COMMAND, "verify", "--partition", str(partition), "--output", "attempt.json"]
+    command = [*_COMMAND, "verify", "--partition", str(partition), "--output", _new_file("attempt")]
     description = "A quorum of officers proves that it can open the security domain. Nothing changes."
     return Form("Verify the quorum", "Begin", command, run, _PATH, description)
 

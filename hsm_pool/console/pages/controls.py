@@ -86,7 +86,7 @@ def _add_fault(visit: Visit) -> Form:
         ),
         Field("vault", "Vault", "--vault"),
     ]
-    description = "The fault also affects the console's own requests for keys, secrets and certificates."
+    description = "The fault affects programs and mhsm commands, but not the console."
     return Form("Add a fault", "Add", ["mhsm", "fault", "add"], run, _PATH, description, fields)
 
 

@@ -9,6 +9,7 @@ from typing import Final
 
 from hsm_pool.cli.certificates import certificate_policies
 from hsm_pool.client import calls
+from hsm_pool.client.command_lines import Operand
 from hsm_pool.console import objects
 from hsm_pool.console.attribute_fields import (
     date_field,
@@ -18,7 +19,7 @@ from hsm_pool.console.attribute_fields import (
     property_fields,
     tags_field,
 )
-from hsm_pool.console.clients import APPLICATION, Operand
+from hsm_pool.console.clients import APPLICATION
 from hsm_pool.console.forms import Action, Done, Field, Form, Values, choices, lines
 from hsm_pool.console.objects import CERTIFICATE, KEY, KINDS, SECRET, Item, Kind
 from hsm_pool.console.pages.browse import select_vault, vault_option

@@ -9,15 +9,20 @@ from typing import Final
 
 from starlette.responses import Response
 
+from hsm_pool.client.command_lines import Placeholder, for_pool, join
 from hsm_pool.console import processes, timeline
+from hsm_pool.console.clients import ADMINISTRATOR
 from hsm_pool.console.forms import Action, Done, Field, Form, Values
 from hsm_pool.console.visit import Page, Visit, valid_number
+from hsm_pool.errors import NotActivated, PoolLocked
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.provisioning.pool_firmware import repository_of
 from hsm_pool.partition.firmware.image import VERSION_MAX
 from hsm_pool.status.findings import Code, effects_of, steps_of
+from hsm_pool.status.partitions import read_status_rows
 
 _EVENTS_SHOWN: Final = 7
+_STATUS_SECONDS: Final = 3.0
 _FOR_OFFICERS: Final = frozenset({Code.NOT_ACTIVATED, Code.CEREMONY_IN_PROGRESS})
 """The page of ceremonies shows these."""
 _SIGNALS: Final = {
@@ -46,6 +51,7 @@ def overview(visit: Visit) -> Response:
         findings=findings,
         effects=effects_of(findings),
         steps=steps_of(findings),
+        on_machine=lambda step: for_pool(join(step.command), Placeholder("DIRECTORY")),
     )
 
 
@@ -58,21 +64,39 @@ def _control(
     done: str,
     *,
     destructive: bool = False,
+    rolls_out: bool = False,
     version: Field | None = None,
 ) -> Form:
-    """Build a form that runs the command line ``words``, and adds the text ``done`` to the timeline."""
+    """Build a form that runs the command line ``words``, and adds the text ``done`` to the timeline.
+
+    ``rolls_out`` is for work that the controller does later, whose progress the overview shows.
+    """
     visit.section = "overview"
     visit.clients.require_administrator()
 
     def run(values: Values) -> Done:
         arguments = [str(valid_number(values["version"], "version", VERSION_MAX))] if version else []
+        if rolls_out:
+            _require_unlocked(visit)
         began = time.time()
         processes.run([*words, *arguments], visit.clients.data_directory)
         text = " ".join([done, *arguments])
         visit.console.monitor.note_action(text, began)
-        return Done(f"{text}.")
+        return Done() if rolls_out else Done(f"{text}.")
 
     return Form(title, button, words, run, "/", description, [version] if version else [], destructive)
+
+
+def _require_unlocked(visit: Visit) -> None:
+    """Reject work that would wait for the officers, and then begin at a time when nobody expects it."""
+    pool = visit.pool(ADMINISTRATOR, _STATUS_SECONDS)
+    states = {row.state for row in read_status_rows(pool, pool.connection)}
+    if states & {"SERVING", "DRAINED"}:
+        return
+    if "LOCKED" in states:
+        raise PoolLocked("unlock it first, because a rolling restart needs partitions that serve")
+    if "PROVISIONED" in states:
+        raise NotActivated("activate it first, because a rolling restart needs partitions that serve")
 
 
 def _signal(button: str, visit: Visit) -> Form:
@@ -110,7 +134,8 @@ def _restart(visit: Visit, introduction: str = "") -> Form:
         "Restart all",
         ["mhsm-fabric", "restart", "--all", "--no-wait"],
         f"{introduction}The controller drains, restarts and resumes one partition at a time.",
-        "Started a rolling restart",
+        "Requested a rolling restart",
+        rolls_out=True,
         destructive=True,
     )
 
@@ -129,7 +154,8 @@ def _patch(visit: Visit) -> Form:
         ["mhsm-fabric", "patch", "--no-wait"],
         "Each partition in turn verifies the image, is drained, and restarts with it. "
         "A faulty image is rolled back on the first partition. A completed patch cannot be undone.",
-        "Started a patch to version",
+        "Requested a patch to version",
+        rolls_out=True,
         destructive=True,
         version=Field(
             "version", "Version", "", "number", required=True, help="A published firmware version."

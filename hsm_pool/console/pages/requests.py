@@ -20,7 +20,7 @@ from hsm_pool.console.audit_feed import WINDOWS, Filter
 from hsm_pool.console.clients import ADMINISTRATOR
 from hsm_pool.console.forms import Action, Done, Form, Values
 from hsm_pool.console.visit import Page, Visit
-from hsm_pool.errors import AuditRecordNotFound, InvalidField, MHSMError
+from hsm_pool.errors import BY_REASON, AuditRecordNotFound, InvalidField, MHSMError
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.partition.core.access.roles import WHOLE_POOL, vault_of_scope
 from hsm_pool.partition.core.access.vault_access import permission_for
@@ -58,10 +58,10 @@ def _list(visit: Visit) -> Response:
     visit.title, visit.section = "Requests", "requests"
     given = {name: visit.parameter(name).strip() for name in ("operation", "caller", "key", "result")}
     pool = visit.pool(ADMINISTRATOR, _CALL_SECONDS)
-    caller = visit.principals.caller(given["caller"])
-    identity = full_identity(caller, pool.connection.pool_id)
-    tools = (f"client/{ADMINISTRATOR}", visit.principals.caller(ADMINISTRATOR))
-    wanted = Filter(given["operation"], identity, given["key"], given["result"], tools)
+    callers = visit.principals.callers(given["caller"])
+    identities = tuple(full_identity(caller, pool.connection.pool_id) for caller in callers)
+    tools = tuple(visit.principals.callers(ADMINISTRATOR))
+    wanted = Filter(given["operation"], identities, given["key"], given["result"], tools)
     rejected = None
     damage: list[str] = []
     try:
@@ -75,9 +75,7 @@ def _list(visit: Visit) -> Response:
         if index not in errors:
             with suppress(MHSMError):
                 logs[index] = pool.partition_status(index)
-    options = {**given, "caller": caller, "result": wanted.request(0).result_type}
-    words = ["mhsm", "audit", "query"]
-    words += [word for name, value in options.items() if value for word in (f"--{name}", value)]
+    queries = [_query({**given, "caller": caller, "result": wanted.result_type}) for caller in callers]
     return visit.render(
         "requests.html",
         rejected.status if rejected else 200,
@@ -91,8 +89,21 @@ def _list(visit: Visit) -> Response:
         operations=_OPERATIONS,
         searched=WINDOWS[-1],
         verification=visit.console.verification,
-        words=words,
+        queries=queries,
     )
+
+
+def _query(options: dict[str, str]) -> list[str]:
+    arguments = [word for name, value in options.items() if value for word in (f"--{name}", value)]
+    return ["mhsm", "audit", "query", *arguments]
+
+
+def _cause(record: AuditRecord) -> str:
+    """Say why a request failed. The record has only the error's reason, not its message."""
+    if fault := record.properties.get("injectedFault"):
+        return f"A test injected fault {fault} into it: {record.properties.get('injectedEffect', '')}."
+    error = BY_REASON.get(record.reason)
+    return (error.__doc__ or "").partition("\n")[0].replace("``", "") if error else ""
 
 
 def _show(visit: Visit) -> Response:
@@ -132,6 +143,7 @@ def _show(visit: Visit) -> Response:
         index=index,
         document=json.dumps(row.record.document, indent=2, ensure_ascii=False),
         policy=policy,
+        cause=_cause(record),
         findings=findings,
         scopes=scopes,
     )
@@ -151,7 +163,7 @@ def _explain(visit: Visit, pool: Pool, row: _Row) -> tuple[list[Finding], list[s
         granting = [finding for finding in findings if finding.grants]
         if not row.grants:
             return granting, []
-        is_known = len(needs) == 1 and needs[0].resource_scope != WHOLE_POOL
+        is_known = len(needs) == 1 and needs[0].resource_scope not in {"", WHOLE_POOL}
         return findings, assignments.scopes_above(
             needs[0].resource_scope
         ) if is_known and not granting else []
@@ -168,7 +180,7 @@ def _verify(visit: Visit) -> Form:
 
     def run(_: Values) -> Done:
         visit.console.verification.start([*words, *token], clients.data_directory)
-        return Done("Started the verification.")
+        return Done()
 
     description = (
         "This reads all three logs and compares them with each other, with their signed checkpoints and with "

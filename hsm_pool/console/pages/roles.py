@@ -1,4 +1,4 @@
-"""Role assignments and definitions of the Managed HSM and of each vault."""
+"""The role assignments of the whole pool and of each vault, and their role definitions."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from hsm_pool.console.assignments import Assignments
 from hsm_pool.console.clients import ADMINISTRATOR
 from hsm_pool.console.forms import Action, Done, Field, Form, Values, choices
 from hsm_pool.console.principals import require_id
-from hsm_pool.console.visit import Page, Visit
+from hsm_pool.console.visit import Page, Visit, url
 from hsm_pool.errors import PermissionDenied
 from hsm_pool.partition.core.access.resource_scopes import RESOURCES
 from hsm_pool.partition.core.access.roles import WHOLE_POOL, vault_of_scope
@@ -24,7 +24,7 @@ _ASSIGNMENTS_SHOWN: Final = 200
 
 
 def _select_vault(visit: Visit) -> None:
-    """Set the visit's vault (empty for the Managed HSM), menu section and breadcrumbs from its URL."""
+    """Set the visit's vault (empty for the whole pool), menu section and breadcrumbs from its URL."""
     vault = visit.vault = visit.name("vault", required=False)
     visit.section = "vaults" if vault else "roles"
     visit.trail = [("Vaults", "/vaults")] if vault else []
@@ -39,6 +39,16 @@ def _roles(pool: Pool, vault: str) -> list[roles_pb2.RoleDefinition]:
     return [role for role in definitions(pool) if (role.role_definition_id in VAULT_ROLES) == bool(vault)]
 
 
+def _is_in_every_vault(entry: roles_pb2.RoleAssignment) -> bool:
+    return entry.scope == WHOLE_POOL and entry.role_definition_id in VAULT_ROLES
+
+
+def _applies_in(vault: str, entry: roles_pb2.RoleAssignment, assignments: Assignments) -> bool:
+    if entry.scope.startswith(RESOURCES):
+        return assignments.covers(entry.scope, f"/vaults/{vault}") is not False
+    return _is_in_every_vault(entry) or vault_of_scope(entry.scope) == vault.lower()
+
+
 def _list(visit: Visit) -> Response:
     _select_vault(visit)
     vault = visit.vault
@@ -48,17 +58,15 @@ def _list(visit: Visit) -> Response:
     names = {role.role_definition_id: role.role_name for role in roles}
     rows, label, assignments = [], visit.principals.label, Assignments(pool, visit.cloud)
     for entry in pool.list_role_assignments(""):
-        inherited = entry.scope == WHOLE_POOL and entry.role_definition_id in VAULT_ROLES
-        applies = bool(vault) if inherited else vault_of_scope(entry.scope) == vault.lower()
-        if entry.scope.startswith(RESOURCES):
-            applies = bool(vault) and assignments.covers(entry.scope, f"/vaults/{vault}") is not False
-        if not applies:
+        if vault and not _applies_in(vault, entry, assignments):
             continue
         name = names.get(entry.role_definition_id) or assignments.role(entry.role_definition_id).name
         searched = f"{label(entry.principal_id)} {entry.principal_id} {name} {entry.scope}"
         if search.casefold() in searched.casefold():
             rows.append((entry, name))
-    rows.sort(key=lambda row: (label(row[0].principal_id), row[1], row[0].scope))
+    rows.sort(
+        key=lambda row: (vault_of_scope(row[0].scope), label(row[0].principal_id), row[1], row[0].scope)
+    )
     policies = None
     if vault:
         with suppress(PermissionDenied):
@@ -68,6 +76,7 @@ def _list(visit: Visit) -> Response:
         "roles.html",
         rows=rows[:_ASSIGNMENTS_SHOWN],
         total=len(rows),
+        is_in_every_vault=_is_in_every_vault,
         roles=roles,
         search=search,
         policies=policies,
@@ -85,10 +94,12 @@ def _assign(visit: Visit) -> Form:
     def run(values: Values) -> Done:
         assignee = require_id(values["assignee"], "assignee")
         created = pool.create_role_assignment(assignee, ids[values["role"]], values["scope"])
-        return Done(f"Assigned {values['role']} to {label(created.principal_id)} at {created.scope}.")
+        where = "in every vault" if _is_in_every_vault(created) else f"at {created.scope}"
+        listed = url(_list_url(vault_of_scope(created.scope)), search=created.principal_id)
+        return Done(f"Assigned {values['role']} to {label(created.principal_id)} {where}.", listed)
 
     widest = f"/vaults/{visit.vault}" if visit.vault else WHOLE_POOL
-    narrower = f"{widest}/secrets/NAME" if visit.vault else "/keys/NAME"
+    narrower = f"{widest}/secrets/NAME" if visit.vault else "/keys/NAME or /vaults/VAULT/secrets/NAME"
     fields = [
         Field(
             "role",
@@ -112,7 +123,7 @@ def _assign(visit: Visit) -> Form:
             "Scope",
             "--scope",
             required=True,
-            default=visit.parameter("scope") or widest,
+            default=visit.parameter("scope") if suggested else widest,
             help=f"For one object, use a scope such as {narrower}.",
         ),
     ]

@@ -42,13 +42,16 @@ async function openForm(link) {
   dialog.showModal();
 }
 
-// The same as quote in text.py.
+const PLACEHOLDER = /(?<![^/])[A-Z][A-Z_]{3,}[0-9]*(?![^/])/;
+
+// The same as quote in command_lines.py.
 function quote(text) {
-  if (/^[\w@%+=:,./-]+$/.test(text)) return text;
-  const control = /(?![\u200c\u200d])[\p{Cc}\p{Cf}\p{Cs}\p{Zl}\p{Zp}]/u;
+  if (/^[\w@%+=:,./-]+$/.test(text) && !PLACEHOLDER.test(text)) return text;
+  const control = /(?! )[\p{C}\p{Z}]/u;
   if (!control.test(text)) return `'${text.replaceAll("'", `'"'"'`)}'`;
+  const escapes = { "\n": "\\n", "\t": "\\t", "\\": "\\\\", "'": "\\x27" };
   const hex = (each) => [...new TextEncoder().encode(each)].map((byte) => `\\x${byte.toString(16).padStart(2, "0")}`).join("");
-  return `$'${[...text].map((each) => (control.test(each) || "\\'".includes(each) ? hex(each) : each)).join("")}'`;
+  return `$'${[...text].map((each) => escapes[each] ?? (control.test(each) ? hex(each) : each)).join("")}'`;
 }
 
 // The same as Field.arguments in forms.py.
@@ -56,7 +59,7 @@ function argumentsOf(input) {
   if (input.tagName === "SELECT") return input.selectedOptions[0].dataset.arguments;
   const aliases = new Map(Object.entries(JSON.parse(input.dataset.aliases ?? "{}")));
   const values = input.value.split("\n").map((line) => line.trim()).filter(Boolean).map((line) => aliases.get(line) ?? line);
-  if (!values.length && input.required) values.push(input.name.toUpperCase());
+  if (!values.length && input.required) return `${input.dataset.option} ${input.name.toUpperCase()}`.trim();
   const option = input.dataset.option || (values[0]?.startsWith("-") ? "--" : "");
   return values.map((value) => `${option} ${quote(value)}`.trim()).join(" ") || (input.dataset.whenEmpty ?? "");
 }
@@ -71,6 +74,27 @@ function setCertificates(area, text, problem = "") {
   area.value = problem ? "" : text;
   area.setCustomValidity(problem);
   if (problem) area.reportValidity();
+}
+
+// A textarea turns CR and CRLF into LF, and cannot keep NUL. A secret's field shows them as symbols instead, as
+// with_symbols in text.py does. While its legend is hidden, such a symbol stands for itself.
+function insertExactly(event) {
+  const area = event.target;
+  if (!area.matches?.("[data-secret]")) return;
+  const text = (event.clipboardData ?? event.dataTransfer).getData("text/plain");
+  const legend = area.nextElementSibling;
+  const [hasControls, symbols] = [/[\r\0]/.test(text), /[␍␀]/];
+  const isAmbiguous = legend.hidden ? hasControls && symbols.test(area.value + text) : symbols.test(text);
+  if (!hasControls && !isAmbiguous) return;
+  event.preventDefault();
+  if (isAmbiguous) {
+    area.setCustomValidity("This field uses ␍ and ␀ as symbols, so it cannot take this text. Use the command below.");
+    return area.reportValidity();
+  }
+  legend.hidden = false;
+  area.focus();
+  if (event.type === "drop") area.selectionStart = area.selectionEnd;
+  document.execCommand("insertText", false, text.replaceAll("\r", "␍").replaceAll("\0", "␀"));
 }
 
 // Unlike Blob.text, FileReader decodes UTF-16 with a byte order mark.
@@ -130,6 +154,7 @@ document.addEventListener("click", (event) => {
 
 document.addEventListener("input", async ({ target }) => {
   const area = target.form?.querySelector("[data-certificates]");
+  if (target.matches("[data-secret]")) target.setCustomValidity("");
   if (target === area) setCertificates(area, area.value);
   if (area && target.type === "file") {
     const files = [...target.files];
@@ -143,7 +168,9 @@ document.addEventListener("input", async ({ target }) => {
     const last = parts.filter((text) => text.startsWith("-- "));
     const others = parts.filter((text) => !last.includes(text));
     const words = [preview.dataset.start, ...others, preview.dataset.end, ...last].filter(Boolean).join(" ").split(" ");
-    const spans = words.map((textContent) => Object.assign(document.createElement("span"), { textContent }));
+    const bare = words.join(" ").replace(/'[^']*'/g, "''").split(" ");
+    const tag = (word) => (bare.includes(word) && PLACEHOLDER.test(word) ? "var" : "span");
+    const spans = words.map((word) => Object.assign(document.createElement(tag(word)), { textContent: word }));
     preview.replaceChildren(...spans.flatMap((span) => [" ", span]).slice(1));
   }
 });
@@ -151,7 +178,15 @@ document.addEventListener("input", async ({ target }) => {
 document.addEventListener("formdata", ({ target, formData }) => {
   const area = target.querySelector("[data-certificates]");
   if (area) formData.set(area.name, certificatesIn(area.value));
+  const secret = target.querySelector("[data-secret]");
+  if (!secret) return;
+  // A browser would send every line end as CRLF.
+  const value = secret.nextElementSibling.hidden ? secret.value : secret.value.replaceAll("␍", "\r").replaceAll("␀", "\0");
+  formData.delete(secret.name);
+  formData.set(`${secret.name}_json`, JSON.stringify(value));
 });
+
+for (const type of ["paste", "drop"]) document.addEventListener(type, insertExactly);
 
 document.addEventListener("submit", ({ target }) => {
   if (target.matches("form.action")) target.querySelector("[type=submit]").disabled = true;

@@ -191,7 +191,7 @@ def _cloud_client(connection: Connection, client: str, token: str | None) -> Clo
     if connection.gateway is None:
         return None
     if token is None and client == _ADMINISTRATOR:
-        return CloudClient.of_principal(connection, _ADMINISTRATOR)
+        return CloudClient.of_principal(connection, _ADMINISTRATOR, is_observer=True)
     return CloudClient(connection.gateway, sign_in)
 
 

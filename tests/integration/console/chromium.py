@@ -38,6 +38,12 @@ def chromium() -> Iterator[Browser]:
         yield browser
 
 
+def expect(subject):
+    from playwright.sync_api import expect  # only the full run installs Playwright
+
+    return expect(subject)
+
+
 def new_page(browser: Browser, errors: list[str]) -> Page:
     """Open a page with its own cookies. Errors in the browser's console are appended to ``errors``."""
     page = browser.new_page(viewport={"width": 1280, "height": 800})

@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import contextlib
+import re
 import shlex
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
+from click.testing import CliRunner
+
+from hsm_pool.cli.main import mhsm as cli
 from hsm_pool.client import calls
 from hsm_pool.errors import PermissionDenied
 from hsm_pool.partition.core.access.roles import CRYPTO_AUDITOR
@@ -16,13 +20,18 @@ from tests.support.running_pool import PoolAccess, TestOfficer, mhsm
 from tests.support.vault_client import VaultClient
 
 READER = "reader"
+NOBODY = "nobody"
 VAULT = "payments"
 _VAULT_READER = "21090545-7ca7-4776-b22c-e363652d74d2"
 
 
 def fill(pool: PoolAccess) -> None:
-    """Create keys, a vault with objects, a client that may only read them, a denial and a finding."""
-    mhsm("client", "create", READER, "--data-dir", str(pool.directory))
+    """Create keys, a vault with objects, a reader, a client without roles, a denial and a finding."""
+    for name in (READER, NOBODY):
+        assert (
+            CliRunner().invoke(cli, ["client", "create", name, "--data-dir", str(pool.directory)]).exit_code
+            == 0
+        )
     create_objects(pool)
 
 
@@ -75,8 +84,8 @@ def write_keys(found: list[TestOfficer], directory: Path) -> None:
         (directory / f"officer-{number}.key").write_bytes(officers.save_private_key(officer.key))
 
 
-def run_shown(command: str, pool: PoolAccess, directory: Path) -> None:
-    """Run a command that the console shows, in ``directory``."""
-    program, *arguments = shlex.split(command)
+def run_shown(command: str, directory: Path) -> None:
+    """Run a command that the console shows, in ``directory``, with the keys of :func:`write_keys`."""
+    program, *arguments = shlex.split(re.sub(r"KEY_FILE_(\d+)", r"officer-\1.key", command))
     assert program == "mhsm"
-    mhsm(*arguments, "--data-dir", str(pool.directory), cwd=directory)
+    mhsm(*arguments, cwd=directory)

@@ -79,10 +79,10 @@ def _activation(camera: _Camera, pool: RunningPool, directory: Path) -> None:
     expect(page.locator("#officers code")).to_have_count(3)
     fetch, first, *others = page.locator("#content .command code").all_text_contents()
     for command in (fetch, first):
-        sample_data.run_shown(command, pool, directory)
+        sample_data.run_shown(command, directory)
     camera.shoot("ceremony", "/ceremonies")
     for command in others:
-        sample_data.run_shown(command, pool, directory)
+        sample_data.run_shown(command, directory)
     pool.await_states(["SERVING"] * 3)
 
 
@@ -100,6 +100,7 @@ def _contents(camera: _Camera) -> None:
         "vault-roles": f"/vaults/{VAULT}/roles",
         "resources": "/resources",
         "identities": "/identities",
+        "events": "/events",
         "access": "/access",
         "compatibility": "/compatibility",
         "controls": "/controls",

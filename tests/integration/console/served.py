@@ -7,6 +7,7 @@ import html
 import html.parser
 import os
 import re
+import shlex
 import socket
 import subprocess
 import sys
@@ -14,9 +15,12 @@ import threading
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
+import click
 import requests
 import uvicorn
 
+from fabric_controller.cli import cli as mhsm_fabric
+from hsm_pool.cli.main import mhsm
 from hsm_pool.console.app import create_app
 from hsm_pool.console.clients import Clients
 from hsm_pool.console.sessions import Sessions
@@ -77,7 +81,16 @@ def text_of(response: requests.Response) -> str:
 def commands_in(response: requests.Response) -> list[str]:
     """Return the commands that a page offers to copy."""
     found = re.findall(r'"command"><code[^>]*>(.*?)</code>', response.text, re.DOTALL)
-    return [html.unescape(re.sub(r"</?span>", "", text)) for text in found]
+    return [html.unescape(re.sub(r"</?(span|var)>", "", text)) for text in found]
+
+
+def parsed(line: str) -> dict:
+    """Parse a command that a page shows with the real CLI, without running it, and return its parameters."""
+    program, *words = shlex.split(line)
+    command = {"mhsm": mhsm, "mhsm-fabric": mhsm_fabric}[program]
+    while isinstance(command, click.Group):
+        command = command.get_command(click.Context(command), words.pop(0))
+    return command.make_context(program, words).params
 
 
 class _Inputs(html.parser.HTMLParser):

@@ -130,7 +130,8 @@ def test_a_form_is_bounded_and_must_be_utf8(visitor):
 def test_a_stopped_pool_is_explained(visitor, path):
     response = visitor.get(path)
     assert "The pool is unreachable" in text_of(response)
-    assert (response.status_code, commands_in(response)) == (NO_POOL, ["mhsm up"])
+    (command,) = commands_in(response)
+    assert (response.status_code, command.startswith("mhsm up --data-dir /")) == (NO_POOL, True)
 
 
 def test_a_secret_signs_in_and_out(tmp_path):

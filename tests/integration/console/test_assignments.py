@@ -102,7 +102,7 @@ def test_a_record_without_a_vault_names_the_scopes_that_can_grant_it(console, ap
     assert re.search(expected, newest_request(console, caller, "Success"))
 
 
-def test_a_subscription_role_is_listed_at_vaults_but_not_at_the_managed_hsm(
+def test_a_subscription_role_is_listed_at_vaults_and_for_the_whole_pool(
     console, api_pool, administrator, vault
 ):
     caller = Principal(api_pool)
@@ -110,7 +110,7 @@ def test_a_subscription_role_is_listed_at_vaults_but_not_at_the_managed_hsm(
     assert "Owner at /subscriptions/" in console.text(
         f"/vaults/{vault.rpartition('/')[2]}/roles?search={caller.id}"
     )
-    assert "No matches" in console.text(f"/roles?search={caller.id}")
+    assert "Owner at /subscriptions/" in console.text(f"/roles?search={caller.id}")
 
 
 @pytest.mark.parametrize("path", ["/resources", "/identities", "/events"])

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.integration.console import sample_data, served
-from tests.integration.console.chromium import chromium, new_page, serious_findings
+from tests.integration.console.chromium import chromium, expect, new_page, serious_findings
 from tests.integration.console.sample_data import READER, VAULT
 from tests.support.installed_package import InstalledPackage
 from tests.support.running_pool import mhsm, until
@@ -16,12 +16,6 @@ from tests.support.running_pool import mhsm, until
 pytestmark = [pytest.mark.full, pytest.mark.pool, pytest.mark.needs("browser")]
 
 MARKUP = "<img src=x onerror=\"document.title='injected'\">"
-
-
-def expect(subject):
-    from playwright.sync_api import expect  # only the full run installs Playwright
-
-    return expect(subject)
 
 
 class Tab:
@@ -256,15 +250,21 @@ def test_an_unlock_is_followed_to_its_end(tab, pool, tmp_path):
     expect(page.get_by_role("heading", name="The pool is locked")).to_be_visible()
     pool.await_states(["LOCKED"] * 3)
     tab.errors[:] = [error for error in tab.errors if "status of 503" not in error]
+    tab.open("/")
+    tab.act("Restart all", "Restart all")
+    expect(page.locator("form [role=alert]")).to_contain_text("The pool is locked")
+    tab.expect_status(503)
+    page.get_by_role("link", name="Go to ceremonies").click()
     tab.act("Begin unlock", "Begin")
     expect(page.locator("#officers .badge")).to_have_text(["Missing"] * 3)
     fetch, first, _, third = page.locator("#content .command code").all_text_contents()
     for command in (fetch, third):
-        sample_data.run_shown(command, pool, tmp_path)
+        sample_data.run_shown(command, tmp_path)
     expect(page.locator("#officers .badge")).to_have_text(["Missing", "Missing", "Submitted"])
     assert serious_findings(page) == []
-    sample_data.run_shown(first, pool, tmp_path)
+    sample_data.run_shown(first, tmp_path)
     expect(page.get_by_role("heading", name="The pool is active and unlocked")).to_be_visible()
+    expect(page.locator(".banner:visible")).to_have_count(0)
     pool.await_states(["SERVING"] * 3)
 
 
@@ -272,9 +272,11 @@ def test_a_patch_reaches_every_partition(tab, pool):
     page = tab.page
     tab.open("/")
     tab.act("Patch", "Patch", version="1")
+    expect(page.locator("#work")).to_contain_text("Patch")
     expect(page.locator("#controller")).to_contain_text("RESUME(2)")
     expect(page.locator(".boundary dd:last-child")).to_have_text(["1"] * 3)
-    expect(page.locator("#controller .banner")).to_be_hidden()  # the last image is confirmed
+    expect(page.locator("#work")).to_be_hidden()  # the last image is confirmed
+    assert page.get_by_role("status").count() == 0
     pool.await_states(["SERVING"] * 3)
 
 
@@ -283,8 +285,8 @@ def test_a_rejected_patch_shows_its_reason_and_a_readable_command(tab):
     page.set_viewport_size({"width": 1366, "height": 768})
     tab.open("/")
     tab.act("Patch", "Patch", version="7")
-    expect(page.locator("#controller")).to_contain_text("halted: partition 0 refuses to STAGE version 7")
-    expect(page.locator("#controller")).to_contain_text("version 7 is not published")
+    expect(page.locator("#work")).to_contain_text("halted: partition 0 refuses to STAGE version 7")
+    expect(page.locator("#work")).to_contain_text("version 7 is not published")
     command = page.locator(".sent li", has_text="PERMISSION_DENIED").locator("code").bounding_box()
     assert command["width"] > 3 * command["height"], "it fits on one line"
     tab.act("Abandon", "Abandon")

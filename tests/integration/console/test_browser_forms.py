@@ -1,4 +1,4 @@
-"""What console.js does with forms, in Chromium against an in-process pool."""
+"""The console's forms and live pages, in Chromium against an in-process pool."""
 
 from __future__ import annotations
 
@@ -10,9 +10,10 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from hsm_pool.console.browser import opened as open_console
 from hsm_pool.console.clients import Clients
+from hsm_pool.errors import PermissionDenied, SecretDisabled
 from tests.integration.console import sample_data, served
-from tests.integration.console.chromium import chromium, new_page, serious_findings
-from tests.integration.console.sample_data import VAULT
+from tests.integration.console.chromium import chromium, expect, new_page, serious_findings
+from tests.integration.console.sample_data import NOBODY, VAULT
 
 pytestmark = [pytest.mark.full, pytest.mark.needs("browser")]
 
@@ -27,7 +28,7 @@ def pool(make_api_pool, officers):
 
 @pytest.fixture(scope="module")
 def page(pool):
-    clients, errors = Clients(pool.directory, show_data_directory=True), []
+    clients, errors = Clients(pool.directory), []
     with served.in_thread(clients) as link, chromium() as browser:
         opened = new_page(browser, errors)
         opened.context.grant_permissions(["clipboard-read", "clipboard-write"])
@@ -143,6 +144,116 @@ def test_a_secret_is_stored_as_typed_after_its_name_is_corrected(page, pool):
         assert client.get_secret(f"vaults/{VAULT}/secrets/a-b").value.decode() == value
 
 
+def paste(page, text: str) -> None:
+    page.evaluate("text => navigator.clipboard.writeText(text)", text)
+    page.get_by_label("Value", exact=True).press("Control+v")
+
+
+@pytest.mark.parametrize(
+    "value", ["a\r\nb\r\n", "a\nb\n", "\r\n\na\rb\r\r\n", " \ta\u00a0\u2028\ufeff\x1b😀 ", "␍\n␀", "a\0b"]
+)
+def test_a_pasted_secret_is_stored_exactly_even_after_an_error(page, pool, value):
+    page.goto(urljoin(page.url, f"/vaults/{VAULT}/secrets"))
+    page.get_by_role("link", name="Create secret").click()
+    page.get_by_label("Name", exact=True).fill("a_b")
+    paste(page, value)
+    page.keyboard.type("+")
+    submit(page, "Create")
+    page.get_by_label("Name", exact=True).fill("pasted")
+    submit(page, "Create")
+    with pool.client() as client:
+        assert client.get_secret(f"vaults/{VAULT}/secrets/pasted").value.decode() == value + "+"
+
+
+def test_a_copied_value_is_unchanged_in_a_new_version(page, pool):
+    name = f"vaults/{VAULT}/secrets/round-trip"
+    with pool.client() as client:
+        first = client.set_secret(name, "a\r\nb\n")
+        page.goto(urljoin(page.url, f"/{name}"))
+        page.get_by_role("button", name="Reveal value").click()
+        page.locator("#value + button").click()
+        expect(page.locator("#value + button")).to_have_text("Copied")
+        page.goto(page.url)
+        expect(page.get_by_role("button", name="Reveal value")).to_be_visible()
+        page.get_by_role("link", name="New version").click()
+        page.get_by_label("Value", exact=True).press("Control+v")
+        submit(page, "Create")
+        second = client.get_secret(name)
+    assert (second.secret.name != first.name, second.value) == (True, b"a\r\nb\n")
+
+
+@pytest.mark.parametrize("texts", [("␍", "\r"), ("\r", "␍"), ("\r␀",)])
+def test_a_paste_that_would_be_ambiguous_is_rejected(page, texts):
+    page.goto(urljoin(page.url, f"/actions/secret/create?vault={VAULT}"))
+    for text in texts:
+        paste(page, text)
+    assert "cannot take this text" in page.locator("[data-secret]").evaluate("area => area.validationMessage")
+
+
+def test_a_suggested_role_is_listed_at_its_vault_and_removed(page, pool):
+    name = f"vaults/{VAULT}/secrets/api-token"
+    with pool.client(NOBODY) as client:
+        with pytest.raises(PermissionDenied):
+            client.get_secret(name)
+        page.goto(urljoin(page.url, "/requests"))
+        page.get_by_label("Caller").fill(NOBODY)
+        with page.expect_navigation():
+            page.get_by_role("button", name="Filter").click()
+        page.get_by_role("link", name="SecretGet").click()
+        page.get_by_role("link", name="Assign Key Vault Secrets User").click()
+        submit(page, "Assign")
+        expect(page.locator("h1")).to_have_text(VAULT)
+        expect(page.locator("tbody tr")).to_contain_text([f"/{name}"])
+        assert client.get_secret(name).value == b"token"
+        with pytest.raises(PermissionDenied):
+            client.get_secret(f"vaults/{VAULT}/secrets/db-password")
+        page.get_by_role("link", name="Remove Key Vault Secrets User").click()
+        submit(page, "Remove")
+        with pytest.raises(PermissionDenied):
+            client.get_secret(name)
+
+
+def test_a_fault_is_named_and_counts_only_a_programs_requests(page, pool):
+    with pool.client("administrator") as administrator, pool.client() as client:
+        fault = administrator.add_fault(status=403, count=2, vault=VAULT)
+        page.goto(urljoin(page.url, f"/vaults/{VAULT}/secrets"))
+        expect(page.locator("#faults")).to_contain_text(f"Injected fault {fault.id}: status 403")
+        assert serious_findings(page) == []
+        page.get_by_role("link", name="test controls", exact=True).click()
+        expect(page.locator("tbody")).to_contain_text("0 of 2")
+        with pytest.raises(PermissionDenied):
+            client.get_secret(f"vaults/{VAULT}/secrets/api-token")
+        expect(page.locator("tbody")).to_contain_text("1 of 2")
+        administrator.clear_faults()
+
+
+def test_a_request_for_a_disabled_secret_says_why_it_was_denied(page, pool):
+    name = f"vaults/{VAULT}/secrets/off"
+    with pool.client() as client:
+        client.set_secret(name, "v", enabled=False)
+        with pytest.raises(SecretDisabled):
+            client.get_secret(name)
+    page.goto(urljoin(page.url, f"/requests?result=Denied&key={VAULT}/secrets/off"))
+    page.get_by_role("link", name="SecretGet").first.click()
+    expect(page.locator("#denial")).to_have_text("Why it was denied The secret version is disabled.")
+
+
+def test_a_certificates_key_offers_no_change(page):
+    page.goto(urljoin(page.url, f"/vaults/{VAULT}/keys/web"))
+    assert page.locator("a[href^='/actions/']").count() == 0
+    page.get_by_role("link", name="its certificate").click()
+    expect(page.get_by_role("link", name="Renew")).to_be_visible()
+
+
+def test_a_finding_is_shown_until_it_is_cleared(page, pool):
+    page.goto(urljoin(page.url, "/compatibility"))
+    expect(page.locator("#content .card").first).to_contain_text(f"in vault {VAULT}")
+    assert serious_findings(page) == []
+    page.get_by_role("link", name="Clear findings").click()
+    submit(page, "Clear")
+    expect(page.get_by_role("heading", name="No findings")).to_be_visible()
+
+
 @pytest.mark.parametrize(
     ("path", "link", "button", "fields", "expected"),
     [
@@ -154,10 +265,17 @@ def test_a_secret_is_stored_as_typed_after_its_name_is_corrected(page, pool):
             {"tags": "owner=checkout\nfile=it's\u202eé"},
             r"Z --tag owner=checkout --tag $'file=it\x27s\xe2\x80\xaeé'",
         ),
+        (
+            "/keys/legacy",
+            "Edit",
+            "Save",
+            {"tags": "a=\\\u00a0\tb\nb=x/NAME"},
+            r"$'a=\\\xc2\xa0\tb' --tag 'b=x/NAME'",
+        ),
         ("/roles", "Assign role", "Assign", {"assignee": "administrator", "scope": "/keys/a"}, "--assignee"),
         ("/controls", "Reset pool", "Reset", {"confirm": "reset"}, "mhsm reset --yes"),
     ],
-    ids=["key", "secret", "role", "reset"],
+    ids=["key", "secret", "quotes", "role", "reset"],
 )
 def test_a_dialog_is_accessible_and_previews_the_command_that_runs(
     page, pool, request, path, link, button, fields, expected

@@ -12,18 +12,13 @@ import requests
 
 from hsm_pool.console.clients import Clients
 from tests.integration.console import served
+from tests.integration.console.cloud_data import GROUP_NAME, HERE, IDENTITY, Shop
 from tests.integration.console.served import Visitor, inputs_of, text_of
-from tests.support.azure_rbac import ASSIGNMENTS, DEFINITIONS, OWNER
+from tests.support.azure_rbac import DEFINITIONS, OWNER
 from tests.support.gateway_client import MANAGEMENT, GatewayClient
 from tests.support.vault_client import body_of
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.shared_pool("testing")]
-
-GRAPH = "https://graph.microsoft.com/v1.0"
-HERE = {"location": "westeurope"}
-MARKUP = "<b>readers\u202e"
-GROUP_NAME = r"<b>readers\u202e (group)"
-IDENTITY = "providers/Microsoft.ManagedIdentity/userAssignedIdentities/worker"
 
 
 class Worker(GatewayClient):
@@ -42,37 +37,6 @@ class Worker(GatewayClient):
 
     def token(self, resource: str) -> str:
         return self.sign_in(resource).json()["access_token"]
-
-
-class Shop:
-    """A resource group with a vault, a web app, a lock and an identity that is in a group."""
-
-    def __init__(self, owner: GatewayClient) -> None:
-        self.owner, self.url = owner, f"{owner.subscription}/resourceGroups/shop"
-        self.put("", HERE)
-        vault = {"tenantId": owner.variables["AZURE_TENANT_ID"], "sku": {"family": "A", "name": "standard"}}
-        vault["enableRbacAuthorization"] = True
-        self.put("providers/Microsoft.KeyVault/vaults/shop-vault", {**HERE, "properties": vault})
-        self.put("providers/Microsoft.Web/sites/front", {**HERE, "identity": {"type": "SystemAssigned"}})
-        lock = {"level": "CanNotDelete", "notes": MARKUP}
-        self.put("providers/Microsoft.Authorization/locks/keep", {"properties": lock})
-        self.worker = self.put(IDENTITY, HERE)["properties"]
-        application = self.create("applications", {"displayName": "administrator"})
-        self.service_principal = self.create("servicePrincipals", {"appId": application["appId"]})
-        group = {"displayName": MARKUP, "mailNickname": "r", "mailEnabled": False, "securityEnabled": True}
-        self.group_id = self.create("groups", group)["id"]
-        member = {"@odata.id": f"{GRAPH}/directoryObjects/{self.worker['principalId']}"}
-        assert owner.call("POST", f"{GRAPH}/groups/{self.group_id}/members/$ref", member).status == 204
-
-    def put(self, path: str, body: dict) -> dict:
-        return body_of(self.owner.call("PUT", f"{self.url}/{path.lstrip('/')}".rstrip("/"), body))
-
-    def create(self, collection: str, body: dict) -> dict:
-        return body_of(self.owner.call("POST", f"{GRAPH}/{collection}", body))
-
-    def assign(self, principal_id: str, role: str) -> None:
-        properties = {"principalId": principal_id, "roleDefinitionId": f"{DEFINITIONS}/{role}"}
-        self.put(f"{ASSIGNMENTS}/{uuid.uuid4()}", {"properties": properties})
 
 
 @pytest.fixture(scope="module")
@@ -126,6 +90,14 @@ def test_identities_are_listed_with_their_ids(console, shop):
     assert rf"<b>readers\u202e worker (managed identity) {shop.group_id} Copy" in page
     assert "<b>readers" not in response.text
     assert "front" not in console.text(f"/identities?search={shop.worker['clientId']}")
+
+
+def test_the_consoles_reads_of_resource_manager_get_no_fault(console, real, shop):
+    with real.client("administrator") as administrator:
+        administrator.add_fault(status=403, operations=["ListVaults", "ListRoleDefinitions"])
+        for path in ("/resources", "/vaults", "/vaults/shop-vault/roles", "/access"):
+            assert console.get(path).status_code == 200
+        assert [fault.matched for fault in administrator.list_faults()] == [0]
 
 
 def test_a_console_with_another_certificate_reads_nothing(real, shop):

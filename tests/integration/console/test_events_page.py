@@ -13,30 +13,13 @@ from hsm_pool.cloud.routing import routes
 from hsm_pool.console.clients import Clients
 from hsm_pool.node.provisioning import ports
 from tests.integration.console import served
+from tests.integration.console.cloud_data import SECRETS, subscribe
 from tests.support.gateway_client import GatewayClient
 from tests.support.running_pool import until
-from tests.support.vault_client import body_of, whole_vault
+from tests.support.vault_client import body_of
 from tests.support.webhook import SECONDS, Webhook
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.shared_pool("testing")]
-
-SECRETS = "https://shop-vault.vault.azure.net/secrets"
-
-
-def subscribe(owner, webhook):
-    """Create a vault whose events go to the webhook, and return the URL of its topic."""
-
-    def put(url, **properties):
-        return body_of(owner.call("PUT", url, {"location": "westeurope", "properties": properties}))
-
-    group = f"{owner.subscription}/resourceGroups/shop"
-    topic = f"{group}/providers/Microsoft.EventGrid/systemTopics/topic"
-    put(group)
-    vault = f"{group}/providers/Microsoft.KeyVault/vaults/shop-vault"
-    source = body_of(owner.call("PUT", vault, whole_vault(enableRbacAuthorization=True)))["id"]
-    put(topic, source=source, topicType="Microsoft.KeyVault.vaults")
-    put(f"{topic}/eventSubscriptions/rotation", **webhook.properties("?code=hidden"))
-    return topic
 
 
 def test_a_new_version_is_delivered_and_shown(testing_pool):

@@ -6,37 +6,35 @@ import html
 import os
 import re
 import shlex
-import subprocess
 from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import replace
 from datetime import UTC, datetime
 from unittest.mock import Mock
 
-import click
 import pytest
 import requests
 from click.testing import CliRunner
 from cryptography.hazmat.primitives.serialization import load_der_public_key, load_pem_public_key
 
-from fabric_controller.cli import cli as mhsm_fabric
 from hsm_pool import seed
 from hsm_pool.cli.main import mhsm
-from hsm_pool.client.connection import NoConnection
+from hsm_pool.client.connection import NoConnection, PoolStarting
 from hsm_pool.client.errors import PoolClosed
 from hsm_pool.client.pool import Pool
-from hsm_pool.console import monitor, objects, text
+from hsm_pool.console import monitor, objects
 from hsm_pool.console.clients import Clients
+from hsm_pool.console.own_reads import ConsolePool
 from hsm_pool.console.pages import ceremonies
 from hsm_pool.console.visit import Visit
-from hsm_pool.errors import Overloaded, PermissionDenied
+from hsm_pool.errors import InternalError, Overloaded, PermissionDenied
 from hsm_pool.partition.services.compat import compatibility
 from mhsm.compat.v1.compat_pb2 import ListFindingsResponse
 from security_domain import container
 from security_domain.officers import certificate_pem, save_private_key
 from tests.integration.console import sample_data, served
-from tests.integration.console.sample_data import READER, VAULT
-from tests.integration.console.served import Visitor, commands_in, inputs_of, text_of
+from tests.integration.console.sample_data import NOBODY, READER, VAULT
+from tests.integration.console.served import Visitor, commands_in, inputs_of, parsed, text_of
 from tests.support.rest_client import RestClient, token_of
 from tests.support.running_pool import SECONDS_MIN, until
 from tests.support.vault_client import VaultClient, body_of
@@ -87,21 +85,22 @@ def reader(pool) -> Iterator[Visitor]:
         yield Visitor(link)
 
 
-def parsed(line: str) -> dict:
-    """Parse a command that a page shows with the real CLI, without running it, and return its parameters."""
-    program, *words = shlex.split(line)
-    command = {"mhsm": mhsm, "mhsm-fabric": mhsm_fabric}[program]
-    while isinstance(command, click.Group):
-        command = command.get_command(click.Context(command), words.pop(0))
-    return command.make_context(program, words).params
-
-
 def act(console: Visitor, path: str, **fields: str) -> requests.Response:
     """Run an action, and check that its equivalent command is a valid one."""
     response = console.act(path, **fields)
     for line in commands_in(response)[0].split(" && "):
         parsed(line)
     return response
+
+
+def links(response: requests.Response, prefix: str) -> list[str]:
+    return [
+        html.unescape(link) for link in re.findall(f'href="({prefix}[^"]*)"', response.text) if "=" in link
+    ]
+
+
+def newest_request(console: Visitor, query: str) -> requests.Response:
+    return console.get(re.search(r'href="(/requests/\d+/\d+)"', console.get(f"/requests?{query}").text)[1])
 
 
 def names(response: requests.Response) -> list[str]:
@@ -122,7 +121,7 @@ def newest_version(console: Visitor, path: str) -> str:
         ("/vaults", VAULT),
         (f"/vaults/{VAULT}", "db-password text/plain Enabled"),
         (f"/vaults/{VAULT}/secrets/web", "changes only through its certificate"),
-        (f"/vaults/{VAULT}/keys/web", "EC P-256"),
+        (f"/vaults/{VAULT}/keys/web", "This key changes only through its certificate"),
         (f"/vaults/{VAULT}/certificates/web", "Alternative names pay.example.com"),
         (f"/vaults/{VAULT}/certificates?deleted=1", "No deleted certificates"),
         ("/roles?search=reader", "client/reader Managed HSM Crypto Auditor at /"),
@@ -196,7 +195,7 @@ def test_the_life_of_an_object(console, noun, vault, fields, rotation):
 def test_the_shown_command_has_the_same_effect_as_the_action(console, pool, tmp_path):
     fields = {"type": "AES 192", "expires": "2099-01-31", "tags": "it's=$(x)"}
     command = commands_in(console.act("key/create", name="by-console", **fields))[0]
-    sample_data.run_shown(command.replace("by-console", "by-command"), pool, tmp_path)
+    sample_data.run_shown(command.replace("by-console", "by-command"), tmp_path)
     with pool.client() as client:
         first, second = (client.get_key(f"keys/{name}") for name in ("by-console", "by-command"))
     assert (
@@ -235,7 +234,7 @@ def test_rotation_keeps_an_existing_policy(console, pool):
     with pool.client() as client:
         client.update_key_rotation_policy("keys/release-signing", time_after_create="P1Y")
     rotated = console.act("key/rotate?name=release-signing", interval="P30D")
-    assert commands_in(rotated)[0] == "mhsm key rotate release-signing"
+    assert commands_in(rotated)[0] == f"mhsm key rotate release-signing --data-dir {pool.directory}"
     assert "Rotation policy P1Y after creation" in text_of(rotated)
 
 
@@ -312,13 +311,6 @@ def test_control_characters_are_shown_as_escapes(console, pool):
     assert r"Value Hide value a\u202egnp.exe" in text_of(console.post(f"/{name}/value?{target}"))
 
 
-def test_a_shown_argument_with_control_characters_keeps_its_value():
-    word = "it's \\n é\u202e\n\x1b1"
-    assert text.quote(word).isprintable()
-    printed = subprocess.run(["bash", "-c", f"printf %s {text.quote(word)}"], capture_output=True, check=True)
-    assert printed.stdout.decode() == word
-
-
 @pytest.mark.parametrize("verb", ["rotate", "edit"])
 def test_an_unchanged_form_keeps_a_secrets_attributes_exactly(console, pool, verb):
     name, tags = f"vaults/{VAULT}/secrets/exact-{verb}", {"file": OVERRIDE, "a=b": "two\nlines ", "c": r"\n"}
@@ -376,7 +368,7 @@ def test_attributes_are_edited_and_removed(console, pool, noun, fields, edited, 
     assert (cleared in text_of(response), "Tags None" in text_of(response)) == (True, True)
 
     console.act(path, tags="new=2", **fields)
-    arguments = [*shlex.split(commands_in(response)[0])[1:], "--data-dir", str(pool.directory)]
+    arguments = shlex.split(commands_in(response)[0])[1:]
     assert CliRunner().invoke(mhsm, arguments).exit_code == 0
     assert (cleared in console.text(page), "Tags None" in console.text(page)) == (True, True)
 
@@ -455,7 +447,7 @@ def test_a_value_is_read_only_when_it_is_revealed(console):
     reads = f"/requests?operation=SecretGet&caller=client/application&key={VAULT}/secrets/db-password"
     older = names(console.get(path))[1]
     assert "hunter" not in console.get(path).text
-    assert console.get(f"{path}/value?version={older}").status_code == 404
+    assert "Older version" in console.text(f"{path}/value?version={older}")
     assert names(console.get(reads)) == []
     assert "hunter1" in text_of(console.post(f"{path}/value?version={older}"))
     assert names(console.get(reads)) == ["SecretGet"]
@@ -485,54 +477,77 @@ def test_markup_stays_text(console):
 
 
 @pytest.mark.parametrize(
-    ("request_of", "operation", "action", "role", "scope"),
+    ("request_of", "scope"),
     [
         (
             lambda client: client.get_secret(f"vaults/{VAULT}/secrets/api-token"),
-            "SecretGet",
-            "vaults/secrets/getSecret/action",
-            "Key Vault Secrets User",
-            "/",
+            f"/vaults/{VAULT}/secrets/api-token",
         ),
         (
-            lambda client: client.sign("keys/release-signing", "ES256", bytes(32)),
-            "KeySign",
-            "managedHsm/keys/sign/action",
-            "Managed HSM Crypto User",
-            "/",
+            lambda client: client.set_secret(f"vaults/{VAULT}/secrets/own", "v"),
+            f"/vaults/{VAULT}/secrets/own",
         ),
+        (lambda client: client.get_key(f"vaults/{VAULT}/keys/web"), f"/vaults/{VAULT}/keys/web"),
+        (
+            lambda client: client.get_certificate(f"vaults/{VAULT}/certificates/web"),
+            f"/vaults/{VAULT}/certificates/web",
+        ),
+        (lambda client: list(client.list_secrets(VAULT)), f"/vaults/{VAULT}"),
+        (lambda client: list(client.list_keys(vault=VAULT)), f"/vaults/{VAULT}"),
+        (lambda client: client.sign("keys/release-signing", "ES256", bytes(32)), "/keys/release-signing"),
+        (lambda client: client.create_key("own", key_type="EC", curve="P-256"), "/keys/own"),
+        (lambda client: list(client.list_keys()), "/"),
     ],
 )
-def test_the_suggested_assignment_allows_a_denied_request(
-    console, pool, request_of, operation, action, role, scope
-):
-    with pool.client(READER) as client:
+def test_the_suggested_role_is_granted_only_where_it_was_needed(console, pool, request_of, scope):
+    with pool.client(NOBODY) as client:
         with pytest.raises(PermissionDenied):
             request_of(client)
-        listed = console.get(f"/requests?result=Denied&caller=client/{READER}&operation={operation}")
-        assert f"needs {action.partition('/')[2]}" in text_of(listed)
-        denial = console.get(re.search(r'href="(/requests/\d+/\d+)"', listed.text)[1])
-        assert f"Missing permission Microsoft.KeyVault/{action}" in text_of(denial)
-        suggested = {name: parsed(commands_in(denial)[0])[name] for name in ("role", "assignee", "scope")}
-        assert suggested == {"role": role, "assignee": f"client/{READER}", "scope": scope}
-        act(console, f"role/assign?role={role}", **suggested)
+        denial = newest_request(console, f"result=Denied&caller={NOBODY}")
+        (link,) = links(denial, "/actions/role/assign")
+        fields = inputs_of(console.get(link))
+        assert (fields["assignee"], fields["scope"]) == (f"client/{NOBODY}", scope)
+        assert parsed(commands_in(denial)[0]).items() >= fields.items()
+        (remove,) = links(act(console, link.removeprefix("/actions/"), **fields), "/actions/role/remove")
         request_of(client)
-        roles = console.get(f"/vaults/{VAULT}/roles" if "Vault" in role else "/roles")
-        remove = re.search(
-            f'href="/actions/([^"]*)" aria-label="Remove {role} from client/{READER}', roles.text
-        )
-        act(console, remove[1].replace("&amp;", "&"), confirm="yes")
+        act(console, remove.removeprefix("/actions/"), confirm="yes")
         with pytest.raises(PermissionDenied):
             request_of(client)
 
 
-def test_alternative_explanations_say_where_each_applies(console, pool):
-    with pool.client(READER) as client, pytest.raises(PermissionDenied):
-        client.create_key("denied", key_type="EC")
-    listed = console.get(f"/requests?operation=KeyCreate&caller=client/{READER}&result=Denied")
-    page = console.text(re.search(r'href="(/requests/\d+/\d+)"', listed.text)[1])
-    assert "for the Managed HSM: Missing permission Microsoft.KeyVault/managedHsm/keys/create" in page
-    assert "for a vault: Missing permission Microsoft.KeyVault/vaults/keys/create" in page
+def test_a_denial_without_a_target_asks_for_the_scope(console, pool):
+    with pool.client(NOBODY) as client, pytest.raises(PermissionDenied):
+        client.get_key("not a name")
+    denial = newest_request(console, f"result=Denied&caller={NOBODY}")
+    assert "for the Managed HSM: Missing permission Microsoft.KeyVault/managedHsm/keys/read" in text_of(
+        denial
+    )
+    assert "for a vault: Missing permission Microsoft.KeyVault/vaults/keys/read" in text_of(denial)
+    assert [inputs_of(console.get(link))["scope"] for link in links(denial, "/actions/role/assign")] == [
+        "",
+        "",
+    ]
+    assert denial.text.count("<var>SCOPE</var>") == 2
+
+
+@pytest.mark.parametrize("scope", ["/", f"/vaults/{VAULT}"])
+def test_the_pools_page_lists_every_assignment(console, scope):
+    fields = {"role": "Key Vault Secrets User", "assignee": "client/listed", "scope": scope}
+    assigned = act(console, f"role/assign?role={fields['role']}", **fields)
+    assert ("every vault" in text_of(assigned)) == (scope == "/")
+    (remove,) = links(console.get("/roles?search=client/listed"), "/actions/role/remove")
+    act(console, remove.removeprefix("/actions/"), confirm="yes")
+
+
+def test_a_name_in_the_filter_matches_the_token_and_the_certificate(console, pool):
+    with pool.client("administrator") as administrator:
+        administrator.get_vault(VAULT)
+    RestClient(pool, name="administrator").call("GET", "/keys/legacy")
+    page = console.text("/requests?caller=administrator")
+    assert (" administrator bearer token" in page, "client/administrator client certificate" in page) == (
+        True,
+        True,
+    )
 
 
 def test_a_denied_rest_request_is_explained_at_its_vault(console, pool):
@@ -582,7 +597,7 @@ def test_the_logs_can_be_verified(console):
 
 def test_a_read_only_identity_can_change_nothing(reader, pool):
     assert "release-signing" in names(reader.get("/keys"))
-    assert commands_in(reader.get("/keys")) == [f"mhsm key list --as {READER}"]
+    assert commands_in(reader.get("/keys")) == [f"mhsm key list --data-dir {pool.directory} --as {READER}"]
     assert "/actions/" not in reader.get("/").text
     secret, before = f"/vaults/{VAULT}/secrets/db-password", pool.records()
     version = newest_version(reader, secret)
@@ -618,14 +633,17 @@ def test_a_read_only_identity_can_change_nothing(reader, pool):
     assert pool.records() == before
     revealed = reader.post(f"{secret}/value?version={version}")
     assert (revealed.status_code, "hunter" in revealed.text) == (403, False)
-    assert "The role Key Vault Secrets User allows this" in text_of(revealed)
+    assert parsed(commands_in(revealed)[0]).items() >= {("role", "Key Vault Secrets User"), ("scope", secret)}
 
 
-def test_a_forbidden_page_names_the_role_that_allows_it(reader):
+def test_a_forbidden_page_names_the_role_that_allows_it(reader, pool):
     response = reader.get("/requests")
     assert response.status_code == 403
     assert commands_in(response) == [
-        "mhsm role assignment create --role 'Managed HSM Administrator' --assignee client/reader --scope /"
+        (
+            "mhsm role assignment create --role 'Managed HSM Administrator' --assignee client/reader "
+            f"--scope / --data-dir {pool.directory}"
+        )
     ]
     assert "open it by name" in reader.text("/vaults")
     assert "db-password" in names(reader.get(f"/vaults?{IN_VAULT}"))
@@ -638,7 +656,9 @@ def test_a_token_is_the_only_identity_and_is_read_again_when_it_changes(pool, tm
         visitor = Visitor(link)
         assert {visitor.get(path).status_code for path in ("/keys", "/roles", "/actions/restart")} == {403}
         file.write_text(token_of(pool, "development")["access_token"])
-        assert commands_in(visitor.get("/keys")) == [f"mhsm key list --token-file {file}"]
+        assert commands_in(visitor.get("/keys")) == [
+            f"mhsm key list --data-dir {pool.directory} --token-file {file}"
+        ]
         assert "KeyList" not in names(visitor.get("/requests?caller=development"))
         assert "KeyList" in names(visitor.get("/requests?caller=development&operation=KeyList"))
 
@@ -673,7 +693,7 @@ def test_a_ceremony_shows_who_is_missing_and_no_share(console, pool):
         ("officer-2", "Submitted"),
         ("officer-3", "Missing"),
     ]
-    assert [line.split()[-1] for line in commands_in(page)[1:]] == ["officer-1.key", "officer-3.key"]
+    assert re.findall("<var>(.*?)</var>", page.text) == ["KEY_FILE_1", "KEY_FILE_3"]
     assert not any(entry.share_jwe[-40:] in page.text for entry in container.parse(pool.file).officers)
     assert "is in progress" in text_of(console.post("/actions/ceremony/verify"))
     canceled = act(console, f"ceremony/cancel?partition=0&attempt={begun.attempt_id.hex()}", confirm="yes")
@@ -691,8 +711,8 @@ def test_an_activation_is_followed_to_its_end(make_api_pool, officers, tmp_path)
             rejected = console.post("/actions/ceremony/activate", certificates=pasted, required="2")
             assert (rejected.status_code, "PRIVATE" in rejected.text) == (400, False)
         begun = console.act("ceremony/activate", certificates=pem.replace("\n", "\r\n"), required="2")
-        for command in commands_in(begun)[1:]:
-            sample_data.run_shown(command, pool, tmp_path)
+        for command in commands_in(begun):
+            sample_data.run_shown(command, tmp_path)
         pool.await_states(["SERVING"] * 3)
         assert "The pool is active and unlocked" in console.text("/ceremonies")
 
@@ -776,17 +796,48 @@ def test_the_access_report_shows_used_actions_and_filters_by_principal(console, 
     assert "No requests" in console.text("/access?from=2999-01-01")
 
 
-def test_an_injected_fault_fails_a_request_and_shows_in_the_log(console, pool):
+def test_an_injected_fault_waits_for_a_program_and_is_named(console, pool):
     added = act(console, "fault/add", effect="Status 500", count="1", operations="SecretGet", vault=VAULT)
     assert f"status 500 SecretGet {VAULT} 1 0 of 1" in text_of(added)
     path = f"/vaults/{VAULT}/secrets/api-token"
-    console.post(f"{path}/value?version={newest_version(console, path)}")
-    assert "1 of 1" in console.text("/controls")
-    assert "Injected fault" in console.text("/requests?operation=SecretGet&result=Failed")
+    revealed = console.post(f"{path}/value?version={newest_version(console, path)}")
+    assert (revealed.status_code, ": status 500, for SecretGet." in text_of(revealed)) == (200, True)
+    assert ("0 of 1" in console.text("/controls"), "Injected fault" in console.text("/keys")) == (True, False)
+    with pool.client(partition=0) as client, pytest.raises(InternalError):
+        client.get_secret(path[1:])
+    assert ("1 of 1" in console.text("/controls"), "Injected fault" in console.text(path)) == (True, False)
+    assert "A test injected fault" in text_of(newest_request(console, "operation=SecretGet&result=Failed"))
     with pool.client("administrator") as administrator:
         (fault,) = administrator.list_faults()
     assert "No faults" in text_of(act(console, f"fault/remove?id={fault.id}"))
     assert f"There is no fault {fault.id}." in text_of(act(console, f"fault/remove?id={fault.id}"))
+
+
+@pytest.mark.parametrize(
+    "status", [401, 403, 500, *(pytest.param(each, marks=pytest.mark.full) for each in (429, 503))]
+)
+def test_a_fault_that_older_firmware_injects_into_the_console_is_named(pool, monkeypatch, status):
+    monkeypatch.setattr(ConsolePool, "_metadata", Pool._metadata)
+    with pool.client("administrator") as administrator, served.in_thread(Clients(pool.directory)) as link:
+        administrator.add_fault(status=status, vault=VAULT)
+        try:
+            page = Visitor(link).get(f"/vaults/{VAULT}/secrets")
+        finally:
+            administrator.clear_faults()
+    assert "A test has injected a fault" in text_of(page)
+    assert 'data-refresh=""' in page.text
+
+
+def test_a_secret_with_line_ends_is_rejected_without_javascript(console):
+    response = console.post(f"/actions/secret/create?{IN_VAULT}", name="lines", value="a\r\nb")
+    assert (response.status_code, "changes line ends" in text_of(response)) == (400, True)
+
+
+def test_a_pool_that_starts_shows_how_to_wait(console, pool, monkeypatch):
+    monkeypatch.setattr("hsm_pool.console.clients.load_running", Mock(side_effect=PoolStarting("it starts")))
+    page = console.get("/keys")
+    assert "To wait until it is ready: mhsm up --data-dir" in text_of(page)
+    assert {parsed(line)["data_dir"] for line in commands_in(page)} == {pool.directory}
 
 
 def test_a_new_token_does_not_close_a_client_that_is_in_use(pool, tmp_path):

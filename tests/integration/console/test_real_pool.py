@@ -44,7 +44,9 @@ def test_a_killed_partition_heals(console, pool):
     agent = pool.process_id(1, "node_agent")
     pool.signal_process(agent, signal.SIGSTOP)
     try:
-        assert commands_in(console.act("kill?partition=1", confirm="yes"))[0] == "mhsm kill 1"
+        assert commands_in(console.act("kill?partition=1", confirm="yes"))[0].startswith(
+            "mhsm kill 1 --data-dir"
+        )
         until(lambda: 'class="bad"' in lane(), 60, "a sample of the outage")
     finally:
         pool.signal_process(agent, signal.SIGCONT)

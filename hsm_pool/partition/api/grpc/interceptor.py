@@ -14,6 +14,8 @@ from typing import Any, Final
 
 import grpc
 
+from hsm_pool.common import fault_exemption
+from hsm_pool.partition.api.grpc import denied_targets
 from hsm_pool.partition.api.grpc.call_streams import STREAM_CALLS, CallStreams
 from hsm_pool.partition.api.grpc.errors import final_status
 from hsm_pool.partition.api.grpc.injected_faults import check_delivery, resource_of
@@ -60,9 +62,12 @@ class _UnaryCall:
     def read(self) -> None:
         self.data = self.reader.read(self.principal, self.messages, self.context)
 
+    def record_target(self, call: Call) -> None:
+        denied_targets.record_target(call, self.data, self.parse)
+
     def run(self, call: Call) -> Any:
         request = parse_request(self.data, self.parse)
-        if self.faults:
+        if self.faults and fault_exemption.METADATA not in self.context.invocation_metadata():
             call.record.has_no_deadline = _call_deadline(self.context).remaining() > _ENDLESS_SECONDS
             self.faults.inject(call, partial(resource_of, request))
             self.fault = call.record.fault

@@ -16,6 +16,7 @@ from typing import Any, Final
 
 import orjson
 
+from hsm_pool.common import fault_exemption
 from hsm_pool.common.network.router import NoSuchMethod, NoSuchPath, Router
 from hsm_pool.errors import AuditUnavailable, MHSMError, Overloaded, Unauthenticated
 from hsm_pool.partition.api.http.messages import RESET_CONNECTION, HttpRequest, HttpResponse, error_body
@@ -116,7 +117,7 @@ class RestDispatcher:
             observed = self._observer.begin(method, request.headers.items, HTTP)
 
             def run(call: Call) -> HttpResponse:
-                if self._faults:
+                if self._faults and call.record.http.user_agent != fault_exemption.USER_AGENT:
                     self._faults.inject(call, partial(_resource_of, request, vault, names))
                 value, status, headers = route.handle(RestCall(request, call, names, route.path))
                 if not vault and status < _FIRST_ERROR_STATUS:

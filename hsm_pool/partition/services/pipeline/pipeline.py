@@ -33,6 +33,7 @@ from hsm_pool.errors import (
     AccessError,
     AuditUnavailable,
     MHSMError,
+    PermissionDenied,
     RequestError,
 )
 from hsm_pool.partition.audit.log import AuditLog
@@ -86,6 +87,9 @@ class UnreadBody(Protocol):
 
         The call does not count against the concurrency limit yet, so a slow client delays no other call.
         """
+
+    def record_target(self, call: Call) -> None:
+        """Add what the request names to the audit record of a call that the role check has denied."""
 
 
 class MessageExecutor(Protocol):
@@ -254,8 +258,13 @@ class RequestPipeline:
             call.deadline = admitted
             if body is not None:
                 body.check_capacity()  # the caller's other calls may have completed while this one waited
-            if rule.actions:
-                self._check_roles(call)
+            try:
+                if rule.actions:
+                    self._check_roles(call)
+            except PermissionDenied:
+                if body is not None:
+                    body.record_target(call)
+                raise
             if call.identity.is_provisional:
                 self._check_provisional(call)
             call.deadline = _operation_deadline(rule, deadline, admitted)

@@ -71,7 +71,7 @@ class FaultInjector:
         if not listed or serving is None or method not in fault_targets.METHODS:
             return
         operation = operations.audit_name(method)
-        vault, collection, name = _split(resource())
+        vault, collection, name = split(resource())
         command = DrawFault(operation, operation in fault_targets.OBJECT_OPERATIONS, vault, name.lower())
         if any(fault.hold and fault.active for fault in listed) and not call.identity.uri.endswith(_TOOLS):
             command = replace(command, holds=held_faults.awaiting_request(self._directory))
@@ -80,7 +80,7 @@ class FaultInjector:
         began = boot_time()
         replica = serving.replica
         reset_id = faults.stored(replica.snapshot.state).reset_id
-        target = _object_id(vault, collection, name)
+        target = object_id(vault, collection, name)
 
         def was_reset() -> bool:
             return faults.stored(replica.snapshot.state).reset_id != reset_id
@@ -146,7 +146,7 @@ def _draw(serving: Serving, call: Call, command: DrawFault, target: ObjectId | N
     return drawn[-1]
 
 
-def _split(resource: str) -> tuple[str, str, str]:
+def split(resource: str) -> tuple[str, str, str]:
     """Split a resource path into its vault, collection and object name. A missing part is returned as ""."""
     parts = [*resource.split("/", 4), "", "", ""]
     if parts[0] == "vaults":
@@ -154,7 +154,7 @@ def _split(resource: str) -> tuple[str, str, str]:
     return "", parts[0], parts[1]
 
 
-def _object_id(vault: str, collection: str, name: str) -> ObjectId | None:
+def object_id(vault: str, collection: str, name: str) -> ObjectId | None:
     """Return the id of the requested object for the audit record, or None if the path is not valid."""
     for kind in ObjectKind:
         if kind == collection:
