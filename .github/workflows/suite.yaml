@@ -55,7 +55,7 @@ jobs:
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - uses: actions/setup-node@v6
         with:
-          node-version: 22 # the oldest that Azurite supports
+          node-version: 24
       - if: inputs.tier == '--full' || inputs.newest-python
         uses: mamba-org/setup-micromamba@v3
       - if: inputs.newest-python

@@ -1,5 +1,5 @@
 // A vault without purge protection.
-resource vault 'Microsoft.KeyVault/vaults@2023-07-01' = {
+resource vault 'Microsoft.KeyVault/vaults@2026-02-01' = {
   name: 'unprotected'
   location: resourceGroup().location
   properties: {

@@ -7,7 +7,7 @@ param databasePassword string
 
 var secretsUser = '4633458b-17de-408a-b874-0445c86b69e6' // Key Vault Secrets User
 
-resource vault 'Microsoft.KeyVault/vaults@2023-07-01' = {
+resource vault 'Microsoft.KeyVault/vaults@2026-02-01' = {
   name: 'shop-${uniqueString(resourceGroup().id)}'
   location: location
   properties: {
@@ -17,7 +17,7 @@ resource vault 'Microsoft.KeyVault/vaults@2023-07-01' = {
   }
 }
 
-resource password 'Microsoft.KeyVault/vaults/secrets@2023-07-01' = {
+resource password 'Microsoft.KeyVault/vaults/secrets@2026-02-01' = {
   parent: vault
   name: 'database'
   properties: { value: databasePassword }
