@@ -593,6 +593,12 @@ def has_rolled_back(view: PartitionView, goal: RollOut, work: Work) -> bool:
     )
 
 
+def is_still_starting(view: PartitionView, work: Work) -> bool:
+    """Return whether the work has restarted a partition, which has not finished its start since."""
+    is_starting = not view.responding or view.state_name == State.STARTING
+    return is_starting and _restart_was_requested(view, work)
+
+
 def _restart_was_requested(view: PartitionView, work: Work) -> bool:
     if isinstance(work.goal, RollOut) and work.goal.rollback:
         return _has_succeeded(Verb.ACTIVATE, view.index, work)
@@ -660,6 +666,9 @@ def _wait_for_obstacle(snapshot: PoolSnapshot, target: PartitionView, work: Work
         )
         return _wait(reason, work, now_ms)
     halted = f"partition {target.index} does not serve: {target.description}"
+    if is_still_starting(target, work):
+        seconds = STALL_TIMEOUT_MS // 1000
+        halted = f"partition {target.index} has not started within {seconds} s of its restart"
     if _restart_was_requested(target, work):
         # The restart was intentional, so do not report a problem until the timeout.
         waits = f"waiting for partition {target.index} to serve again after its restart"

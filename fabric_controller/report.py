@@ -26,6 +26,7 @@ from fabric_controller.planner import (
     has_unreadable_record,
     is_admitted,
     is_finished,
+    is_still_starting,
     plan,
 )
 from fabric_controller.repair_rule import Healing, Verdict
@@ -243,6 +244,7 @@ def recovery_hints(snapshot: PoolSnapshot, work: Work, besides: int | None) -> I
 
 def _recovery_hints_of(snapshot: PoolSnapshot, work: Work, view: PartitionView) -> Iterator[str]:
     log = f"nodes/{view.index}/logs/partition.log"
+    logs = f"{log} and node-agent-{view.index}.log beside it"
     others_suffice = not capacity_blocker(snapshot, view.index)
     if half_replaced(view, work):
         yield f"the replacement of partition {view.index} is incomplete"
@@ -260,8 +262,10 @@ def _recovery_hints_of(snapshot: PoolSnapshot, work: Work, view: PartitionView) 
         yield f"partition {view.index} cannot get the pool's keys from the others; see {log}"
         yield "the pool's status says whether a replacement helps"
         yield "mhsm status"
+    elif view.index == _current(snapshot, work) and is_still_starting(view, work):
+        yield f"{logs} say whether its start failed or was only slow"
+        yield from canary.EXTEND_LIMITS.steps
     elif not view.responding:
-        logs = f"{log} and node-agent-{view.index}.log beside it"
         yield f"partition {view.index} does not respond: check the network, and see {logs}"
         if others_suffice:  # otherwise its disk may have the only copy of the newest writes
             yield "if its disk was lost, replace it"

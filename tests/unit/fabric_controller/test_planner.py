@@ -250,7 +250,8 @@ def test_a_partition_that_does_not_come_back_halts_the_work() -> None:
     while controller.step() != Act(Verb.RESTART, 0):
         pass
     controller.pool.partitions[0].away = 10_000
-    assert run(controller, 2 * STALL_TIMEOUT_MS // STEP_MS) == Halt("partition 0 does not serve: UNREACHABLE")
+    halt = run(controller, 2 * STALL_TIMEOUT_MS // STEP_MS)
+    assert halt == Halt("partition 0 has not started within 90 s of its restart")
 
 
 def test_retries_back_off_and_end_when_the_budget_is_spent() -> None:

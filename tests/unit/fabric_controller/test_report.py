@@ -15,7 +15,7 @@ from fabric_controller.observe import (
     initial_snapshot,
     observe,
 )
-from fabric_controller.planner import INCARNATIONS_PER_ADMISSION
+from fabric_controller.planner import INCARNATIONS_PER_ADMISSION, STALL_TIMEOUT_MS, Halt, plan
 from fabric_controller.report import (
     drain_blocker,
     recovery_hints,
@@ -199,3 +199,14 @@ def test_blocked_drain_and_resume_give_a_reason() -> None:
 def test_a_silent_partition_is_offered_for_replacement_only_if_two_others_serve(second, is_advised):
     lines = recovery_hints(picture(OLD, second, None), Work(), None)
     assert ("if its disk was lost, replace it" in lines) == is_advised
+
+
+def test_a_partition_that_starts_slowly_after_a_patch_is_not_called_lost() -> None:
+    snapshot = observe(picture(NEW, OLD, OLD), {0: NEW, 1: SILENT, 2: OLD})[0]
+    work = Work(goal=PATCH, attempts=RESTARTED)
+    halt = plan(snapshot, work, STALL_TIMEOUT_MS + 1)
+    assert halt == Halt("partition 1 has not started within 90 s of its restart")
+    lines = suggestions(snapshot, replace(work, halted=halt.reason))
+    assert "node-agent-1.log" in lines[0]
+    assert "mhsm up --start-timeout 600" in lines
+    assert not [line for line in lines if "network" in line or "disk" in line]
