@@ -7,6 +7,7 @@ module.
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -16,6 +17,7 @@ from typing import Any, Protocol
 import fsspec
 
 from hsm_pool.common.files.atomic_write import create_directories, write_new_file
+from hsm_pool.common.files.regular_files import open_regular_file
 from hsm_pool.errors import InvalidField, KeyExists
 
 __all__ = ["open_location"]
@@ -83,7 +85,7 @@ class _Directory:
 
     def read(self, name: str, bytes_max: int) -> bytes:
         try:
-            with (self._path / name).open("rb") as stream:
+            with os.fdopen(open_regular_file(self._path / name, os.O_RDONLY, follow=True), "rb") as stream:
                 content = stream.read(bytes_max + 1)
         except FileNotFoundError:
             raise InvalidField(f"{self._path / name} is missing", field="location") from None
@@ -117,7 +119,9 @@ class _ObjectStore:
                 listed = self._filesystem.ls(self._root, detail=False)
         except FileNotFoundError:
             return set()
-        return {entry.rsplit("/", 1)[-1] for entry in listed}
+        # A console creates a folder as an empty object, which is listed under the folder's own path.
+        paths = {entry.strip("/") for entry in listed} - {self._root.strip("/")}
+        return {path.rsplit("/", 1)[-1] for path in paths}
 
     def read(self, name: str, bytes_max: int) -> bytes:
         path = f"{self._root}/{name}"
@@ -135,12 +139,20 @@ class _ObjectStore:
             raise exists
         try:
             with _translate_errors(path):
-                self._filesystem.pipe_file(path, content, mode="create")
+                self._create(name, content)
         except FileExistsError:
             if not was_written(self, name, content):
                 raise exists from None
         except FileNotFoundError:
             raise InvalidField(f"{path}: there is no such bucket or container", field="location") from None
+
+    def _create(self, name: str, content: bytes) -> None:
+        try:
+            self._filesystem.pipe_file(f"{self._root}/{name}", content, mode="create")
+        except ValueError:
+            # After the upload, adlfs 2026.8 parses a first folder that has a colon as a host and a port.
+            if not was_written(self, name, content):
+                raise
 
 
 @contextmanager

@@ -17,18 +17,17 @@ def open_own_file(path: Path, flags: int, mode: int = 0o600) -> int:
     raise OSError(errno.EINVAL, "the file has several hard links", str(path))
 
 
-def open_regular_file(path: Path, flags: int, mode: int = 0o600) -> int:
+def open_regular_file(path: Path, flags: int, mode: int = 0o600, *, follow: bool = False) -> int:
     """Open a regular file and return its descriptor. Never blocks, even if the path is a pipe.
 
-    The directories above the file are trusted.
+    The directories above the file are trusted. A symbolic link is rejected unless ``follow`` is set.
 
     Raises:
         OSError: The path cannot be opened or is not a regular file.
     """
-    if hasattr(os, "O_NOFOLLOW"):
-        descriptor = os.open(path, flags | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC, mode)
-    else:  # Windows, where only clients run
-        descriptor = os.open(path, flags, mode)
+    if hasattr(os, "O_NOFOLLOW"):  # not on Windows, where only clients run
+        flags |= os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC | (0 if follow else os.O_NOFOLLOW)
+    descriptor = os.open(path, flags, mode)
     if stat.S_ISREG(os.fstat(descriptor).st_mode):
         return descriptor
     os.close(descriptor)
@@ -44,16 +43,16 @@ def read_own_file(path: Path, bytes_max: int) -> bytes:
     return _read(open_own_file(path, os.O_RDONLY), path, bytes_max)
 
 
-def read_regular_file(path: Path, bytes_max: int) -> bytes:
+def read_regular_file(path: Path, bytes_max: int, *, follow: bool = False) -> bytes:
     """Like :func:`read_own_file`, but accept hard links, which a snapshot of a directory can have."""
-    return _read(open_regular_file(path, os.O_RDONLY), path, bytes_max)
+    return _read(open_regular_file(path, os.O_RDONLY, follow=follow), path, bytes_max)
 
 
 def _read(descriptor: int, path: Path, bytes_max: int) -> bytes:
     with os.fdopen(descriptor, "rb") as file:
         content = file.read(bytes_max + 1)
     if len(content) > bytes_max:
-        raise OSError(errno.EFBIG, "the file is too large", str(path))
+        raise OSError(errno.EFBIG, f"the file is too large: the limit is {bytes_max:,} bytes", str(path))
     return content
 
 

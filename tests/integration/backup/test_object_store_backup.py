@@ -214,3 +214,19 @@ def test_an_unreachable_store_gives_a_readable_error(operator: Operator) -> None
     credentials = (operator.store.home / ".aws" / "credentials").read_text()
     for secret in re.findall(r"= (\w+)", credentials):
         assert secret not in output
+
+
+@pytest.mark.parametrize("folder", ["monday", "2027-01-05T11:00:00+00:00"])
+def test_a_folder_from_the_console_holds_a_backup(
+    pool: InProcessPool, store: ObjectStore, folder: str
+) -> None:
+    """A console stores an empty object as the folder's marker."""
+    if store.url.startswith("s3"):
+        store.filesystem.call_s3("put_object", Bucket=object_stores.BUCKET, Key=f"{folder}/", Body=b"")
+    elif ":" not in folder:
+        store.filesystem.pipe_file(f"{object_stores.BUCKET}/{folder}/", b"")
+    operator, location = Operator(pool, store), f"{store.url}/{folder}"
+    for arguments in (("create", "--output", location), ("check", "--from", location)):
+        process = operator.start(*arguments)
+        _, errors = process.communicate(timeout=120)
+        assert process.returncode == 0, errors

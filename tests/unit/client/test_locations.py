@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import stat
 import uuid
 from pathlib import Path
@@ -42,6 +43,22 @@ def test_missing_or_oversized_objects_are_rejected(location: Location) -> None:
     with pytest.raises(InvalidField):
         location.read("part-00000", 10)
     assert len(location.read("part-00000", 11)) == 11
+
+
+def test_a_pipe_in_a_backup_is_named_without_blocking(tmp_path: Path) -> None:
+    os.mkfifo(tmp_path / "part-00000")
+    with pytest.raises(OSError, match=r"not a regular file.*part-00000"):
+        open_location(str(tmp_path)).read("part-00000", 10)
+
+
+@pytest.mark.parametrize("marker", ["bucket/monday/", "bucket/monday"], ids=["s3fs", "adlfs"])
+@pytest.mark.parametrize("others", [set(), {"file"}, {"monday/"}])
+def test_only_the_marker_of_the_folder_itself_is_ignored(
+    marker: str, others: set[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    listed = [marker, *(f"bucket/monday/{name}" for name in others)]
+    monkeypatch.setattr(MemoryFileSystem, "ls", lambda *_, **__: listed)
+    assert open_location("memory://bucket/monday").names() == {name.rstrip("/") for name in others}
 
 
 def test_an_object_that_is_not_listed_yet_is_not_overwritten(monkeypatch: pytest.MonkeyPatch) -> None:
