@@ -212,6 +212,9 @@ def key(node: Node, vault: str, name: str, files: Files) -> Key:
         algorithms.check_key_operations(key_type, size_bits, operations)
     policy = _rotation(fields["rotation"], vault) if "rotation" in fields else None
     entry = _entry(node, vault, name, fields, ObjectKind.KEY)
+    if policy and rotation.lacks_expiry(policy[1], newest_expires=entry.expires is not None):
+        where = fields["rotation"].where
+        node.warnings.append(f"{where}: {rotation.NO_EXPIRY}; set 'expires', or use 'time_after_create'")
     return Key(entry, key_type, curve, size_bits, operations, policy, material, public_key_der)
 
 

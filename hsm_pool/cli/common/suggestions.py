@@ -154,7 +154,7 @@ def firewall_hints(vault: str, address: str) -> str:
 
 
 def _key_and_role_hints(error: MHSMError, named: str) -> str:
-    named = error.metadata.get("key", named)
+    named = error.metadata.get("version_name") or error.metadata.get("key", named)
     key = named.removeprefix("keys/").partition("/versions/")[0] if "/" in named else named
     match error:
         case KeyNotUsable(metadata={"cause": "disabled"}):
@@ -191,7 +191,8 @@ def _vault_object_hints(error: MHSMError, kind: list[str], named: str) -> str:
     """Return the next steps for an error about a secret or certificate. ``kind`` is the command group."""
     match error:
         case SecretDisabled():
-            return command("mhsm {} update {} --enable", kind, named)
+            version = error.metadata.get("version_name", "").rpartition("/")[2] or None
+            return command("mhsm {} update {} --version {} --enable", kind, named, version)
         case KeySoftDeleted() | KeyExists(metadata={"state": "deleted"}):
             return command("mhsm {} recover {}\nmhsm {} purge {}", kind, named, kind, named)
         case ManagedByCertificate():

@@ -33,6 +33,7 @@ Command = TypeVar("Command", bound=Callable[..., Any])
 
 _BLOCK_BYTES = 16
 _ZEROS = "A*CBC pads with zeros to 16 bytes, and decrypt does not remove them; A*CBCPAD removes its padding"
+_UNCHECKED = "RSA1_5 returns random bytes instead of an error for a wrong key or version; check the result"
 
 
 def _algorithm_option(operation: KeyOperation) -> Callable[[Command], Command]:
@@ -273,7 +274,11 @@ def unwrap(name: str, algorithm: str, file: Path, output: Path, vault: str, comm
     data = read_bounded(file, PAYLOAD_BYTES_MAX)
     with common.connect() as pool:
         write_new(output, pool.unwrap_key(resource(name, vault), algorithm, data))
-    common.report({"output": str(output)}, text=f"unwrapped: {output}")
+    common.report(
+        {"output": str(output)},
+        text=f"unwrapped: {output}",
+        next_steps=_UNCHECKED if algorithm == "RSA1_5" else "",
+    )
 
 
 @crypto.command()

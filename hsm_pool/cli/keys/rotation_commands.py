@@ -2,15 +2,22 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 import click
 from google.protobuf.json_format import MessageToDict
 
 from hsm_pool.cli.common.lazy import LazyGroup
 from hsm_pool.cli.common.options import CommonOptions, request_id_option, using_keys
+from hsm_pool.cli.common.terminal import warn
 from hsm_pool.cli.keys.key_output import resource, show_key
 from hsm_pool.client.command_lines import command
-from hsm_pool.partition.core.objects.rotation import duration_days
+from hsm_pool.errors import MHSMError
+from hsm_pool.partition.core.objects.rotation import NO_EXPIRY, duration_days, lacks_expiry
 from mhsm.keys.v1 import keys_pb2
+
+if TYPE_CHECKING:
+    from hsm_pool.client.pool import Pool
 
 
 @click.command()
@@ -36,10 +43,11 @@ def show_policy(name: str, vault: str, common: CommonOptions) -> None:
     """Show a key's rotation policy."""
     with common.connect() as pool:
         policy = pool.get_key_rotation_policy(resource(name, vault))
+        remedies = _check_expiry(pool, name, vault, policy)
     changing = command("mhsm key rotation-policy update {} --help", name)
     known = policy.expiry_time or policy.lifetime_actions
     next_steps = command("mhsm key rotate {}", name) if known else changing
-    _show_policy(resource(name, vault), policy, common, next_steps)
+    _show_policy(resource(name, vault), policy, common, remedies or next_steps)
 
 
 @rotation_policy.command("update")
@@ -77,10 +85,29 @@ def update_policy(
             expiry_time=expiry_time,
             request_id=request_id,
         )
-    next_steps = command("mhsm key rotation-policy show {}", name)
+        remedies = _check_expiry(pool, name, vault, policy)
+    next_steps = remedies or command("mhsm key rotation-policy show {}", name)
     if expires_before_rotation(time_after_create, expiry_time):
         next_steps = f"each version expires before the next one is created\n{next_steps}"
     _show_policy(resource(name, vault), policy, common, next_steps)
+
+
+def _check_expiry(pool: Pool, name: str, vault: str, policy: keys_pb2.KeyRotationPolicy) -> str:
+    """Warn if the policy can never rotate the key, and return the remedies; otherwise return ""."""
+    rotating = (
+        each for each in policy.lifetime_actions if each.action == keys_pb2.LIFETIME_ACTION_TYPE_ROTATE
+    )
+    before = next((each.time_before_expiry for each in rotating), "")
+    try:
+        expires = not before or pool.get_key(resource(name, vault)).attributes.HasField("expires")
+    except MHSMError:  # the policy is stored, and this caller may be unable to read the key
+        return ""
+    if not lacks_expiry(before, newest_expires=expires):
+        return ""
+    warn(NO_EXPIRY)
+    return "rotate it once, or set an expiry date\n" + command(
+        "mhsm key rotate {}\nmhsm key update {} --expires TIME", name, name
+    )
 
 
 def expires_before_rotation(time_after_create: str, expiry_time: str) -> bool:

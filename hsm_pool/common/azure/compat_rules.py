@@ -167,6 +167,14 @@ ROTATION_LEAD_TIME: Final = CompatRule(
     "Set timeBeforeExpiry to P7D or longer.",
     f"{_DOCUMENTATION} on key rotation; {_CHECKLIST}.",
 )
+ROTATION_WITHOUT_EXPIRY: Final = CompatRule(
+    "rotation-without-expiry",
+    "A policy's expiry time applies only to new versions, so a key whose newest version has no expiry date "
+    "is never rotated before expiry.",
+    "Set an expiry date on the newest version, rotate the key once, or use timeAfterCreate.",
+    f"{_DOCUMENTATION} on key rotation. Azure's behaviour in this case has not been checked.",
+    notice=True,
+)
 PEM_PKCS8: Final = CompatRule(
     "pem-pkcs8",
     "Azure returns 400: the private key in a PEM certificate file must be in PKCS #8 format.",
@@ -587,4 +595,6 @@ RULES: Final = {rule.name: rule for rule in tuple(globals().values()) if isinsta
 
 def service_of(rule_name: str) -> str:
     """Return where a finding without a vault occurred. A newer pool may report an unknown rule."""
+    if rule_name == TOKEN_AUDIENCE.name:  # every service checks it, and the message names the audience
+        return "Access control"
     return rule.service if (rule := RULES.get(rule_name)) and rule.service else "Managed HSM"

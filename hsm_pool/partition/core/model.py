@@ -254,6 +254,17 @@ class ObjectVersion:
     """Whether the caller set the tags to {}: a vault then returns {} instead of omitting the field."""
 
     @property
+    def label(self) -> str:
+        """Names the version in an error about its own attributes, which other versions may not share."""
+        return f"version {self.version_id} of {self.object_id.label}"
+
+    @property
+    def resource_name(self) -> str:
+        vault, kind, name = self.object_id
+        path = f"{kind.value}/{name}/versions/{self.version_id}"
+        return f"vaults/{vault}/{path}" if vault else path
+
+    @property
     def key(self) -> KeyPayload:
         assert isinstance(self.payload, KeyPayload)
         return self.payload

@@ -215,7 +215,7 @@ def parse_plan(data: bytes) -> Plan:
     try:
         text = data.decode("utf-8")
         _check_events(text)
-        _check_keys(yaml.compose(text, Loader=yaml.SafeLoader))
+        _check_nodes(yaml.compose(text, Loader=yaml.SafeLoader))
         document = yaml.safe_load(text)
     except yaml.YAMLError as error:
         mark = error.problem_mark if isinstance(error, yaml.MarkedYAMLError) else None
@@ -224,10 +224,8 @@ def parse_plan(data: bytes) -> Plan:
             f"the plan is not YAML{where}: check for tabs, no-break spaces, control characters, "
             "Markdown fences, and values with symbols that need single quotes"
         ) from None
-    except (ValueError, RecursionError, OverflowError):  # impossible dates and numbers, not UTF-8
-        raise PlanRefused(
-            "the plan is not readable as YAML: it must be UTF-8 text with valid dates and numbers"
-        ) from None
+    except (ValueError, RecursionError):
+        raise PlanRefused("the plan is not readable as YAML: it must be UTF-8 text") from None
     fields = _object(document, _PLAN_FIELDS, "the plan")
     parameters = tuple(
         _parameter(value, f"parameter {number}")
@@ -266,8 +264,8 @@ def _check_events(text: str) -> None:
             depth -= 1
 
 
-def _check_keys(node: yaml.Node | None) -> None:
-    """Reject duplicate keys in the plan's YAML mappings.
+def _check_nodes(node: yaml.Node | None) -> None:
+    """Reject duplicate keys, and impossible dates and numbers, with their line.
 
     YAML uses the last value of a duplicate key, which a person who reviews the plan could overlook.
     """
@@ -277,10 +275,17 @@ def _check_keys(node: yaml.Node | None) -> None:
             if not isinstance(key, yaml.ScalarNode) or key.value in seen or key.value == "<<":
                 raise PlanRefused(f"line {key.start_mark.line + 1}: keys must be unique plain strings")
             seen.add(key.value)
-            _check_keys(value)
+            _check_nodes(key)
+            _check_nodes(value)
     elif isinstance(node, yaml.SequenceNode):
         for value in node.value:
-            _check_keys(value)
+            _check_nodes(value)
+    elif node is not None:
+        try:
+            yaml.constructor.SafeConstructor().construct_object(node)
+        except (ValueError, OverflowError):
+            line = node.start_mark.line + 1
+            raise PlanRefused(f"line {line}: must be a valid date or number, or have single quotes") from None
 
 
 def _parameter(value: object, where: str) -> Parameter:

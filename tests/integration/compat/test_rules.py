@@ -9,6 +9,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 import pytest
+from azure.keyvault.keys import KeyRotationLifetimeAction, KeyRotationPolicy
 
 pytest.importorskip("azure.keyvault.secrets", reason="Azure's SDK is not installed (scripts/setup azure)")
 
@@ -39,6 +40,7 @@ def test_every_rule_has_a_case() -> None:
     rules = [name for name, rule in RULES.items() if not rule.service]
     rules.remove("region-lag")  # needs two regions; see tests/integration/regions/test_replication.py
     rules.remove("newer-api-version")  # a notice, which has its own test
+    rules.remove("rotation-without-expiry")  # likewise
     assert [case.rule for case in CASES] == rules
 
 
@@ -186,6 +188,28 @@ def test_an_api_version_after_all_known_ones_is_a_notice_even_in_strict_mode(azu
     assert azure.findings() == set()
     notices = [(notice.rule, notice.message) for notice in azure.administrator.compat_report().notices]
     assert notices == [("newer-api-version", f"used api-version {version}")]
+
+
+@pytest.mark.parametrize("expires", [None, datetime(2100, 1, 1, tzinfo=UTC)])
+@pytest.mark.parametrize("trigger", ["time_before_expiry", "time_after_create"])
+@pytest.mark.parametrize("over_rest", [True, False])
+def test_a_rotation_policy_that_can_never_run_is_a_notice(
+    azure: Azure, expires: datetime | None, trigger: str, over_rest: bool
+) -> None:
+    azure.keys().create_ec_key("signer", expires_on=expires)
+    if over_rest:
+        actions = [KeyRotationLifetimeAction("Rotate", **{trigger: "P30D"})]
+        azure.keys().update_key_rotation_policy(
+            "SIGNER", KeyRotationPolicy(lifetime_actions=actions, expires_in="P90D")
+        )
+    else:
+        with Pool(azure.pool.connection, token=azure.authorization()["Authorization"].split()[1]) as client:
+            name = f"vaults/{azure.vault}/keys/signer"
+            client.update_key_rotation_policy(name, expiry_time="P90D", **{trigger: "P30D"})
+    notices = [(notice.rule, notice.vault) for notice in azure.administrator.compat_report().notices]
+    never_runs = trigger == "time_before_expiry" and expires is None
+    assert notices == [("rotation-without-expiry", azure.vault)] * never_runs
+    assert azure.findings() == set()
 
 
 def test_a_failed_request_is_not_a_finding(azure: Azure) -> None:

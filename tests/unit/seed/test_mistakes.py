@@ -228,3 +228,10 @@ def test_no_message_shows_part_of_a_random_password(tmp_path: Path, request: pyt
             except seed.InvalidSeed as error:
                 messages = (str(error), error.remedy)
             assert CANARY not in " ".join(messages), password
+
+
+def test_a_rotation_policy_that_can_never_run_is_reported(tmp_path: Path) -> None:
+    key = "  k: {type: EC, rotation: {time_before_expiry: P30D, expiry_time: P90D}"
+    with pytest.warns(seed.SeedWarning, match="line 4.*will not rotate.*no expiry date"):
+        load(tmp_path, in_vault("keys:", key + "}"))
+    assert not load(tmp_path, in_vault("keys:", key + ", expires: 2100-01-01}")).warnings

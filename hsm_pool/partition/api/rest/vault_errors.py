@@ -80,6 +80,7 @@ def error_response(error: MHSMError, record: Operation | None, resource: str) ->
             inner = errors.POLICY_INNER_CODE
         case SecretDisabled():
             code, inner = "Forbidden", "SecretDisabled"
+            message = "Operation get is not allowed on a disabled secret."
         case KeyNotUsable() | OperationNotPermitted():
             code = "Forbidden"
             inner, message = _unusable(error)

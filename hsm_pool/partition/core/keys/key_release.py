@@ -69,7 +69,9 @@ def check_exportable(version: ObjectVersion) -> KeyReleasePolicy:
         KeyNotUsable: The version is disabled.
     """
     if not version.key.exportable or version.key.release_policy is None:
-        raise OperationNotPermitted(f"{version.object_id.label} is not exportable", operation="RELEASE")
+        raise OperationNotPermitted(
+            f"{version.label} is not exportable", operation="RELEASE", version_name=version.resource_name
+        )
     key_use.check_enabled(version)
     return version.key.release_policy
 

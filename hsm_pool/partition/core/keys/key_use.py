@@ -29,7 +29,12 @@ def _utc(time_ms: int) -> str:
 
 def check_enabled(version: ObjectVersion, operation: str = "release") -> None:
     if not version.enabled:
-        raise KeyNotUsable(f"{version.object_id.label} is disabled", cause="disabled", operation=operation)
+        raise KeyNotUsable(
+            f"{version.label} is disabled",
+            cause="disabled",
+            operation=operation,
+            version_name=version.resource_name,
+        )
 
 
 def check_use(version: ObjectVersion, operation: KeyOperation, read_time_ms: Callable[[], int]) -> None:
@@ -43,18 +48,23 @@ def check_use(version: ObjectVersion, operation: KeyOperation, read_time_ms: Cal
     """
     if operation not in version.key.key_operations:
         permitted = ", ".join(map(contract_name, version.key.key_operations))
-        text = f"{version.object_id.label} does not permit {contract_name(operation)}, only {permitted}"
-        raise OperationNotPermitted(enum_message(text), operation=operation.name)
+        text = f"{version.label} does not permit {contract_name(operation)}, only {permitted}"
+        raise OperationNotPermitted(
+            enum_message(text), operation=operation.name, version_name=version.resource_name
+        )
     check_enabled(version, operation.azure_name)
     if operation in _EXEMPT_FROM_TIME or not (version.not_before_ms or version.expires_ms):
         return
     time_ms = read_time_ms()
     if version.not_before_ms and time_ms < version.not_before_ms:
         raise KeyNotUsable(
-            f"{version.object_id.label} is not valid before {_utc(version.not_before_ms)}",
+            f"{version.label} is not valid before {_utc(version.not_before_ms)}",
             cause="not_before",
+            version_name=version.resource_name,
         )
     if version.expires_ms and time_ms >= version.expires_ms:
         raise KeyNotUsable(
-            f"{version.object_id.label} expired at {_utc(version.expires_ms)}", cause="expires"
+            f"{version.label} expired at {_utc(version.expires_ms)}",
+            cause="expires",
+            version_name=version.resource_name,
         )

@@ -67,7 +67,8 @@ def policy_of(version: ObjectVersion) -> KeyReleasePolicy:
     """
     if version.key.release_policy is None:
         raise OperationNotPermitted(
-            f"{version.object_id.label} is not a secure wrap key",
+            f"{version.label} is not a secure wrap key",
+            version_name=version.resource_name,
             operation=KeyOperation.SECURE_UNWRAP_KEY.name,
         )
     return version.key.release_policy

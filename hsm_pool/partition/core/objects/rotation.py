@@ -42,6 +42,7 @@ from hsm_pool.partition.core.state import State, View
 DAY_MS: Final = 24 * 3600 * 1000
 _DURATION = re.compile(r"P(?:([0-9]{1,5})Y)?(?:([0-9]{1,5})M)?(?:([0-9]{1,5})W)?(?:([0-9]{1,5})D)?")
 _UNIT_DAYS = (365, 30, 7, 1)
+NO_EXPIRY: Final = "the key will not rotate, because its newest version has no expiry date"
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,6 +162,11 @@ def scheduled_ms(policy: RotationPolicy, newest: ObjectVersion) -> int | None:
         before = duration_days(policy.time_before_expiry, "policy.lifetime_actions")
         return newest.expires_ms - before * DAY_MS
     return None
+
+
+def lacks_expiry(time_before_expiry: str, *, newest_expires: bool) -> bool:
+    """Return whether a policy never rotates a key. Its ``expiry_time`` applies only to later versions."""
+    return bool(time_before_expiry) and not newest_expires
 
 
 def renewal_due(key: ObjectRecord, newest: ObjectVersion, now_ms: int) -> bool:

@@ -15,7 +15,7 @@ from typing import Generic, Protocol, TypeVar
 from hsm_pool import limits
 from hsm_pool.common.keys import algorithms
 from hsm_pool.common.keys.algorithms import Algorithm
-from hsm_pool.errors import InvalidField, NotFresh, PayloadTooLarge
+from hsm_pool.errors import InvalidField, NotFresh, PayloadTooLarge, RequestError
 from hsm_pool.partition.audit.record import CheckedAccess
 from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.keys import key_use
@@ -26,6 +26,7 @@ from hsm_pool.partition.crypto.loaded_keys import LoadedKey
 from hsm_pool.partition.crypto.operations import EncryptedData as EncryptedData  # noqa: PLC0414 - exported
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.services.compat import budgets
+from hsm_pool.partition.services.keys import batch_items
 from hsm_pool.partition.services.keys.external.external_keys import ExternalKeys
 from hsm_pool.partition.services.pipeline import named_objects
 from hsm_pool.partition.services.pipeline.call import Call, ObjectReference
@@ -237,7 +238,11 @@ class Crypto:
                         "the batch was stopped because the call's deadline passed, or this "
                         "partition's lease to serve reads expired"
                     )
-                results.append(operate(key, algorithm, item))
+                try:
+                    results.append(operate(key, algorithm, item))
+                except RequestError as error:
+                    batch_items.locate(error, len(results), len(items))
+                    raise
             return BatchResult(version, results)
 
         conflict_message = "the key or the caller's roles kept changing while it was used"

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TypeVar
 
+from hsm_pool.common.azure import compat_rules
 from hsm_pool.common.keys import algorithms
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.attestation import key_attestation
@@ -21,8 +22,10 @@ from hsm_pool.partition.core.model import (
     ObjectVersion,
     RotationPolicy,
 )
+from hsm_pool.partition.core.objects import rotation
 from hsm_pool.partition.core.state import View
 from hsm_pool.partition.runtime.partition import Partition
+from hsm_pool.partition.services.compat.compatibility import Compatibility
 from hsm_pool.partition.services.objects import versions
 from hsm_pool.partition.services.pipeline import mutations, named_objects
 from hsm_pool.partition.services.pipeline.call import Call, ObjectReference
@@ -32,8 +35,9 @@ A = TypeVar("A")
 
 
 class Keys:
-    def __init__(self, partition: Partition) -> None:
+    def __init__(self, partition: Partition, compatibility: Compatibility) -> None:
         self._partition = partition
+        self._compatibility = compatibility
 
     def rotation_policy(self, call: Call, key: ObjectReference) -> RotationPolicy | None:
         """Return the rotation policy of a key, or None if it has none."""
@@ -99,4 +103,12 @@ class Keys:
         if not mutations.stores_client_details(serving):
             policy = replace(policy, notify_first=False)
         command = UpdateRotationPolicy(serving.now_ms(), key.object_id, policy)
-        return mutations.commit(serving, call, call.access_to_object(key), command, request)
+        newest = self._compatibility.stored_version(key.object_id)
+        response = mutations.commit(serving, call, call.access_to_object(key), command, request)
+        if newest and rotation.lacks_expiry(
+            policy.time_before_expiry, newest_expires=bool(newest.expires_ms)
+        ):
+            message = f"set {newest.object_id.label} to rotate before an expiry date that it does not have"
+            rule = compat_rules.ROTATION_WITHOUT_EXPIRY
+            self._compatibility.record(rule, key.object_id.vault, message, call.record.http.user_agent)
+        return response

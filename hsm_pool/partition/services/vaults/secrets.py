@@ -139,7 +139,9 @@ class Secrets:
             record = named_objects.active_object(call, view, secret)
             reply = named_objects.version_reply(view, lifecycle.version_of(view, record, secret.version_id))
             if not reply.version.enabled:
-                raise SecretDisabled("Operation get is not allowed on a disabled secret.")
+                raise SecretDisabled(
+                    f"{reply.version.label} is disabled", version_name=reply.version.resource_name
+                )
             index = record.version_ids.index(reply.version.version_id)
             if reply.managed and index:
                 reply = replace(reply, previous_version_id=record.version_ids[index - 1])

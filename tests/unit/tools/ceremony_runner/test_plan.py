@@ -77,7 +77,7 @@ def test_placeholders_are_filled_once_and_argument_by_argument() -> None:
         ("{<<: {actor: a}, action: b, expected: c}", "keys must be unique plain strings"),
         ("just text", "step 2: must be a mapping"),
         ("{actor: a", "not YAML in line"),
-        ("{actor: 2001-99-99, action: b, expected: c}", "not readable"),
+        ("{actor: 2001-99-99, action: b, expected: c}", "must be a valid date or number"),
     ],
 )
 def test_a_plan_error_names_the_step_or_the_line(step: str, message: str) -> None:
@@ -231,3 +231,9 @@ def test_four_plans_are_bundled() -> None:
         "officer-change",
         "yearly-proof",
     }
+
+
+@pytest.mark.parametrize("entry", ["name: 2027-02-30", "2027-02-30: name", "name: [0x_]"])
+def test_an_impossible_date_or_number_has_its_line(entry: str) -> None:
+    with pytest.raises(PlanRefused, match=r"^line 3: must be a valid date or number"):
+        parse_plan(f"steps: []\n\n{entry}\n".encode())

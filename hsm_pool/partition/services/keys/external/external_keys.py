@@ -34,6 +34,7 @@ from hsm_pool.errors import (
     NotFresh,
     Overloaded,
     PayloadTooLarge,
+    RequestError,
 )
 from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.commands import (
@@ -56,7 +57,7 @@ from hsm_pool.partition.core.state import View
 from hsm_pool.partition.crypto.key_generation import KeyMaterial
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.serving import Serving
-from hsm_pool.partition.services.keys import key_creation
+from hsm_pool.partition.services.keys import batch_items, key_creation
 from hsm_pool.partition.services.keys.external import external_key_identity
 from hsm_pool.partition.services.keys.external.external_key_proxy import Proxy, client_context
 from hsm_pool.partition.services.keys.key_creation import NewKey
@@ -273,12 +274,16 @@ class ExternalKeys:
             )
         record = call.record
         record.key_version, record.algorithm, record.items = version.version_id, algorithm, len(items)
-        results = []
+        results: list[bytes] = []
         with self._client(call) as proxy:
             for item in items:
                 if not call.deadline.remaining():
                     raise NotFresh("the call's deadline expired before all items of the batch were processed")
-                results.append(self._forward_item(call, proxy, version, algorithm, operation, item))
+                try:
+                    results.append(self._forward_item(call, proxy, version, algorithm, operation, item))
+                except RequestError as error:
+                    batch_items.locate(error, len(results), len(items))
+                    raise
         return results
 
     def _forward_item(
