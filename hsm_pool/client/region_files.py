@@ -15,6 +15,7 @@ from typing import Any, Final, Literal
 from hsm_pool.client import real_clock
 from hsm_pool.client.waiting import wait_until
 from hsm_pool.common import effects
+from hsm_pool.common.files import json_files
 from hsm_pool.common.files.atomic_write import remove_durably, write_atomically
 from hsm_pool.common.files.regular_files import read_own_file
 from hsm_pool.data_directory import nested_pools
@@ -193,7 +194,7 @@ class RegionFiles:
             failure = "".join(filter(str.isprintable, stored["failure"]))
             sides = _observation(stored["primary"]), _observation(stored["extension"])
             return LinkReport(*sides, is_cut=stored["is_cut"] is True, failure=failure)
-        except (OSError, ValueError, LookupError, TypeError, RecursionError):
+        except (OSError, ValueError, LookupError, TypeError):
             return LinkReport()
 
     def pending(self, pool: Path, own: Observation, other: Observation) -> tuple[str, ...]:
@@ -267,7 +268,7 @@ def _firmware_floor(pool: Path) -> int:
 def _is_down(pool: Path) -> bool | None:
     """Return whether the pool's supervisor keeps its region down; None if the supervisor is not running."""
     try:
-        return json.loads((pool / "connection.json").read_bytes()).get("region_stopped") is True
+        return json_files.read(pool / "connection.json").get("region_stopped") is True
     except FileNotFoundError:
         return None
 
@@ -281,7 +282,7 @@ def _observation(stored: dict[str, Any]) -> Observation:
 
 
 def _read(file: Path) -> Any:
-    return json.loads(read_own_file(file, _FILE_BYTES_MAX))
+    return json_files.read(file, _FILE_BYTES_MAX, links="none")
 
 
 def _wait(is_done: Callable[[], bool], failure: str) -> None:

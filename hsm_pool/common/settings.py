@@ -19,6 +19,7 @@ from typing import Any, Literal, TypeVar
 
 from hsm_pool import limits
 from hsm_pool.common import host_names
+from hsm_pool.common.files import json_files
 from hsm_pool.common.files.moved_directory import relocate
 from hsm_pool.errors import InvalidField
 
@@ -487,14 +488,14 @@ def load(kind: type[T], path: Path) -> T:
         ValueError: The file is not JSON, or a key is unknown, missing, of the wrong type or out of range.
         OSError: The file cannot be read.
     """
-    return parse(kind, path.read_bytes(), path)
+    return parse(kind, json_files.read_content(path), path)
 
 
 def parse(kind: type[T], content: bytes, path: Path) -> T:
     """Like :func:`load`, for the ``content`` of ``path``."""
     try:
-        decoded: T = _decode(kind, relocate(json.loads(content.decode()), path), path.name)
-    except (ValueError, RecursionError) as error:
+        decoded: T = _decode(kind, relocate(json_files.parse(content.decode()), path), path.name)
+    except ValueError as error:
         raise ValueError(f"{path} is invalid: {error}") from error
     return decoded
 

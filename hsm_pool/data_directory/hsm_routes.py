@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import json
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple
 
 from hsm_pool.common.azure.firewall import Firewall
+from hsm_pool.common.files import json_files
 
 DIRECTORY: Final = "gateway"
 FILE: Final = f"{DIRECTORY}/routes.json"
@@ -64,7 +64,7 @@ class HsmRoute:
 
 def read(first_pool: Path) -> dict[str, HsmRoute]:
     """Return the Managed HSMs by lowercase name, or raise OSError."""
-    return decode(json.loads((first_pool / FILE).read_bytes()))
+    return decode(json_files.read(first_pool / FILE))
 
 
 def decode(stored: dict[str, Any]) -> dict[str, HsmRoute]:

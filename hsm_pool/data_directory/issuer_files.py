@@ -9,14 +9,13 @@ from typing import Final
 
 from joserfc.jwk import ECKey
 
+from hsm_pool.common.files import json_files
 from hsm_pool.common.files.atomic_write import write_atomically
-from hsm_pool.common.files.regular_files import read_own_file
 from hsm_pool.data_directory.pool_files import pool_settings
 
 KEYS_PATH: Final = "/keys"
 SIGNING_KEY: Final = "signing-key.json"
 ATTESTATION_KEY: Final = "attestation-key.json"
-_KEY_BYTES_MAX: Final = 4096
 
 
 def new_key() -> ECKey:
@@ -26,7 +25,7 @@ def new_key() -> ECKey:
 def load_or_create_key(file: Path) -> ECKey:
     if not file.is_file():
         write_atomically(file, json.dumps(new_key().as_dict(private=True)).encode())
-    return ECKey.import_key(json.loads(read_own_file(file, _KEY_BYTES_MAX)))
+    return ECKey.import_key(json_files.read(file, links="none"))
 
 
 def tenant_id_of(directory: Path) -> str:

@@ -16,8 +16,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from hsm_pool.common import settings
+from hsm_pool.common.files import json_files
 from hsm_pool.common.files.atomic_write import write_atomically
-from hsm_pool.common.files.regular_files import open_regular_file, set_file_owner
+from hsm_pool.common.files.regular_files import set_file_owner
 from hsm_pool.common.settings import NodeSettings, PartitionSettings
 from hsm_pool.data_directory import pool_files
 from hsm_pool.data_directory.pool_files import DirectoryRefused, node_directory
@@ -26,7 +27,6 @@ Content = dict[str, Any]
 AGENT_FILE: Final = "node.json"
 PARTITION_FILE: Final = "partition.json"
 FILES: Final[Mapping[str, type]] = {AGENT_FILE: NodeSettings, PARTITION_FILE: PartitionSettings}
-_FILE_BYTES_MAX: Final = 1024 * 1024
 
 
 def agent_file(directory: Path, index: int) -> Path:
@@ -58,7 +58,7 @@ def read(file: Path) -> Content:
 
     Typed settings would add fields that older firmware rejects, and change the paths of a moved pool.
     """
-    return dict(json.loads(_load(file)[0]))
+    return dict(json_files.parse(_load(file)[0]))
 
 
 def write(files: Mapping[Path, Content]) -> None:
@@ -85,7 +85,10 @@ def check_replaceable(files: Iterable[Path]) -> None:
 
 def error_in(file: Path) -> str:
     """Return why a node's settings file is invalid, or "". Raise OSError if it cannot be read."""
-    content = _read_bytes(file)
+    try:
+        content = json_files.read_content(file, links="hard")
+    except json_files.DamagedFile as error:
+        return str(error.strerror)
     # Older firmware reads the same file, so these encodings cannot be accepted.
     if content.startswith((codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
         return "it starts with a byte order mark (BOM); save it as UTF-8 without one"
@@ -96,14 +99,9 @@ def error_in(file: Path) -> str:
     return ""
 
 
-def _read_bytes(file: Path) -> bytes:
-    with os.fdopen(open_regular_file(file, os.O_RDONLY), "rb") as stream:
-        return stream.read(_FILE_BYTES_MAX)
-
-
 def _load(file: Path) -> tuple[bytes, Any]:
     try:
-        content = _read_bytes(Path(os.path.realpath(file)))  # only a write rejects a symbolic link
+        content = json_files.read_content(file)  # only a write rejects a symbolic link
         return content, settings.parse(FILES[file.name], content, file)
     except (FileNotFoundError, ValueError):
         directory = file.parents[2]

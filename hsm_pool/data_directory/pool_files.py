@@ -21,13 +21,13 @@ machine's node. Clients of such a pool use a separate directory, named "operator
 
 from __future__ import annotations
 
-import json
 import re
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 from hsm_pool import __version__
+from hsm_pool.common.files import json_files
 from hsm_pool.common.files.atomic_write import write_atomically
 from hsm_pool.common.files.regular_files import read_own_file
 from hsm_pool.limits import PARTITIONS
@@ -54,8 +54,8 @@ It is a separate file so that a program can read it even if it does not support 
 """
 INVENTORY = "inventory.json"
 INVENTORY_FORMAT = 1
-_INVENTORY_BYTES_MAX = 4 * 1024 * 1024
 _VERSION = re.compile(r"[0-9][0-9A-Za-z.+!-]*")
+PARTITIONS_REQUIREMENT = 'the "partitions" field must list partitions 0, 1 and 2'
 _VERSION_BYTES_MAX = 100
 
 
@@ -100,9 +100,9 @@ def pool_settings(directory: Path) -> dict[str, Any]:
     """
     file = directory / "pool.json"
     try:
-        settings = json.loads(file.read_bytes())
-    except (ValueError, RecursionError):
-        settings = None
+        settings = json_files.read(file)
+    except json_files.DamagedFile as error:
+        raise DirectoryRefused(str(error)) from None
     if not isinstance(settings, dict):
         raise DirectoryRefused(f"{file} is damaged: it must contain a JSON object")
     form = settings.get("format")
@@ -114,6 +114,8 @@ def pool_settings(directory: Path) -> dict[str, Any]:
         )
     if form == MACHINE_FORMAT and settings.get("machine") not in (None, *range(PARTITIONS)):
         raise DirectoryRefused(f'{file} is damaged: the "machine" field must be 0, 1, 2 or null')
+    if "partitions" in settings and not lists_every_partition(settings["partitions"]):
+        raise DirectoryRefused(f"{file} is damaged: {PARTITIONS_REQUIREMENT}")
     return settings
 
 
@@ -136,10 +138,17 @@ def node_directory(directory: Path, index: int) -> Path:
     return directory / "nodes" / str(index)
 
 
+def lists_every_partition(entries: object) -> bool:
+    match entries:
+        case [{"index": 0}, {"index": 1}, {"index": 2}]:
+            return True
+    return False
+
+
 def inventory_entries(directory: Path) -> dict[str, object]:
     """Return the entries of :mod:`hsm_pool.node.files.inventory`, or none if it is missing or damaged."""
-    with suppress(OSError, ValueError, LookupError, TypeError, RecursionError):
-        stored = json.loads(read_own_file(directory / INVENTORY, _INVENTORY_BYTES_MAX))
+    with suppress(OSError, ValueError, LookupError, TypeError):
+        stored = json_files.read(directory / INVENTORY, links="none")
         if stored["format"] == INVENTORY_FORMAT:
             return {**stored["files"]}
     return {}

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import structlog
 
+from hsm_pool.common.files import json_files
 from hsm_pool.common.process import process_environment
 from hsm_pool.common.settings import FirmwareSettings, PartitionSettings
 from hsm_pool.errors import FirmwareRefused
@@ -62,7 +63,7 @@ def _fetch_again(firmware: FirmwareSettings, slots: Slots, version: int) -> None
 
     _log.error("the active firmware image is missing or damaged", version=version)
     try:
-        root = Path(firmware.root_file).read_bytes()
+        root = json_files.read_content(Path(firmware.root_file))
         source = FirmwareSource(Path(firmware.repository), Path(firmware.directory, "metadata"), root)
         published, content = source.fetch(version)
         slots.stage(content, published.manifest, published.measurement)

@@ -15,7 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from hsm_pool.common.files import spare_files
+from hsm_pool.common.files import json_files, spare_files
 from hsm_pool.common.files.atomic_write import create_directories
 from hsm_pool.pkcs11.constants import Attribute, ReturnValue
 from hsm_pool.pkcs11.encoding import Template, Value
@@ -78,8 +78,8 @@ class StoredObjects:
 
 def _read(file: Path) -> Template | None:
     for copy in spare_files.copies(file):
-        with suppress(OSError, ValueError, KeyError, TypeError, AttributeError, RecursionError):
-            stored = json.loads(copy.read_bytes())
+        with suppress(OSError, ValueError, KeyError, TypeError, AttributeError):
+            stored = json_files.read(copy)
             if stored["format"] != FORMAT:
                 return None
             attributes = {int(kind): _value(value) for kind, value in stored["attributes"].items()}

@@ -5,7 +5,6 @@ After a denial, the seed sends its remaining writes with a token that exempts th
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import cached_property
@@ -19,6 +18,7 @@ from hsm_pool.client.connection import Connection
 from hsm_pool.cloud.client import CloudClient, Document
 from hsm_pool.cloud.deploy.deploying import QUERY
 from hsm_pool.common.azure.azure_policy import pool_policy
+from hsm_pool.common.files import json_files
 from hsm_pool.common.files.file_locks import try_lock
 from hsm_pool.data_directory import development_client
 from hsm_pool.data_directory.pool_files import ADMISSION_POLICY, SEED_EXCLUSIONS
@@ -151,7 +151,7 @@ def remove_leftover_exclusions(connection: Connection) -> None:
         if descriptor is None:  # that seed is still running, and removes them itself
             return
         try:
-            added_scopes = json.loads(journal.read_bytes()).items()
+            added_scopes = json_files.read(journal).items()
         except (ValueError, AttributeError):
             raise OSError(
                 f"{journal} is damaged: check each assignment's notScopes, then delete it"

@@ -24,6 +24,7 @@ from securesystemslib.signer import CryptoSigner, Signer
 from tuf.api.exceptions import RepositoryError
 from tuf.api.metadata import Metadata, Root, Snapshot, TargetFile, Targets, Timestamp
 
+from hsm_pool.common.files import json_files
 from hsm_pool.common.files.atomic_write import publish, write_new_file
 from hsm_pool.errors import FirmwareRefused
 from hsm_pool.partition.firmware.image import IMAGE_BYTES_MAX
@@ -220,7 +221,7 @@ class Repository:
 
     def root(self) -> bytes:
         """Return version 1 of the TUF root metadata, which partitions use as their initial trust anchor."""
-        return (self._metadata / "1.root.json").read_bytes()
+        return json_files.read_content(self._metadata / "1.root.json")
 
     def _publish(
         self, targets: Targets, offline: Sequence[CryptoSigner], online: dict[str, CryptoSigner]

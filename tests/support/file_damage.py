@@ -14,6 +14,8 @@ from hsm_pool.node.provisioning import ports
 from hsm_pool.pkcs11 import pins
 
 WAYS = ("empty", "truncated", "missing")
+UNREADABLE_WAYS = ("pipe", "huge", "nested")
+"""These would block, exhaust or crash a plain JSON reader."""
 
 
 def damage(file: Path, way: str) -> None:
@@ -21,6 +23,13 @@ def damage(file: Path, way: str) -> None:
         file.unlink()
     elif way == "empty":
         os.truncate(file, 0)
+    elif way == "pipe":
+        file.unlink()
+        os.mkfifo(file)
+    elif way == "huge":
+        os.truncate(file, 8 * 2**30)  # sparse
+    elif way == "nested":
+        file.write_text('{"a":' * 30_000 + "1" + "}" * 30_000)
     else:
         os.truncate(file, len(file.read_bytes().rstrip(b"\0")) // 2)
 

@@ -20,7 +20,6 @@ from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn
 
 from hsm_pool.cli.audit import stopped_logs
 from hsm_pool.cli.audit.audit_files import (
-    FILE_BYTES_MAX,
     load_root,
     owner_root_option,
     read_checkpoints,
@@ -32,7 +31,6 @@ from hsm_pool.cli.audit.stopped_logs import StoppedLogs
 from hsm_pool.cli.common import trust_roots
 from hsm_pool.cli.common.exit_codes import UNREACHABLE, VERIFICATION, fail
 from hsm_pool.cli.common.files import refuse_existing
-from hsm_pool.cli.common.input_files import read_bounded
 from hsm_pool.cli.common.lazy import LazyGroup
 from hsm_pool.cli.common.options import (
     EXISTING_FILE,
@@ -52,12 +50,12 @@ from hsm_pool.client.pool import Pool
 from hsm_pool.client.transport.outages import Outages
 from hsm_pool.common import effects
 from hsm_pool.common.audit.audit_record import TOKEN_PREFIX
+from hsm_pool.common.files import json_files
 from hsm_pool.data_directory import node_settings
 from hsm_pool.data_directory.pool_files import MACHINE_FORMAT, OWNER_ROOT
 from hsm_pool.errors import AvailabilityError, MHSMError, PoolLocked
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.partition.audit.checkpoint import Note
-from hsm_pool.partition.audit.files import parse_json
 from hsm_pool.partition.audit.query import Filter
 from hsm_pool.partition.audit.verify import Report, Verifier
 from mhsm.audit.v1 import audit_pb2
@@ -408,14 +406,14 @@ def _locate_logs(directory: Path) -> tuple[str, dict[int, Path], Path, list[str]
     """
     try:
         if (directory / EXPORT_FILE).is_file():
-            document = parse_json(read_bounded(directory / EXPORT_FILE, FILE_BYTES_MAX))
+            document = json_files.read(directory / EXPORT_FILE)
             # Do not take the list of partitions from the export, which could omit one.
             logs = {index: partition_directory(directory, index) for index in _PARTITIONS}
             pool_id = _pool_id(document)
             missing = document.get("missing_partitions", [])
             unread = [index for index in _PARTITIONS if index in missing and not logs[index].exists()]
             return pool_id, logs, directory / ROOT_FILE, list(document["audit_checkpoints"]), unread
-        document = parse_json(read_bounded(directory / "pool.json", FILE_BYTES_MAX))
+        document = json_files.read(directory / "pool.json")
         pool_id = _pool_id(document)
         if document.get("format") == MACHINE_FORMAT:
             fail(

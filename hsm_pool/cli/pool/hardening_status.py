@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
 from hsm_pool.client.connection import Connection
-from hsm_pool.common.files.regular_files import read_own_file
-from hsm_pool.node.process_control import process_facts
+from hsm_pool.node.process_control import partition_states, process_facts
 from hsm_pool.status.inspection import controller_silent_seconds
 from hsm_pool.status.rows import PartitionStatus
-
-_STATUS_BYTES_MAX = 1024 * 1024
 
 
 def hardening_lines(rows: Sequence[PartitionStatus]) -> Iterator[str]:
@@ -51,11 +47,10 @@ def _hardened_with(measures: list[str]) -> str:
 def _controller_hardening(connection: Connection) -> list[str] | None:
     controller = connection.fabric_controller
     try:
-        content = read_own_file(Path(controller["data_directory"]) / "status.json", _STATUS_BYTES_MAX)
-        reported = json.loads(content)["controller"]
+        reported = partition_states.read_status(Path(controller["data_directory"]))["controller"]
         if reported["process_id"] == process_facts.innermost_process_id(controller["process_id"]):
             return [str(measure) for measure in reported["hardening"]]
-    except (OSError, ValueError, KeyError, TypeError, RecursionError):
+    except (OSError, ValueError, KeyError, TypeError):
         pass
     return None
 

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from hsm_pool.common.azure import azure_subscription
+from hsm_pool.common.files import json_files
 from hsm_pool.common.files.atomic_write import write_atomically
 
 _CONFIG: Final = b"""[core]
@@ -61,6 +62,6 @@ def _create(directory: Path) -> None:
 
 def _read(file: Path) -> Any:
     try:
-        return json.loads(file.read_bytes())
+        return json_files.read(file)
     except (FileNotFoundError, ValueError):
         return None

@@ -26,8 +26,8 @@ from hsm_pool.cloud.routing.routes import HsmRoute, Routes
 from hsm_pool.common.azure import azure_hosts
 from hsm_pool.common.azure.azure_policy import pool_policy
 from hsm_pool.common.azure.azure_policy.pool_policy import PoolPolicy, ScopedRules
+from hsm_pool.common.files import json_files
 from hsm_pool.common.files.atomic_write import write_atomically
-from hsm_pool.common.files.regular_files import read_own_file
 
 _ASSIGNMENTS_BYTES_MAX: Final = limits.POOL_POLICY_BYTES_MAX // 2 - 2048
 """The current and the seeded assignments must both fit, beside the other fields."""
@@ -95,7 +95,7 @@ class PolicyPools:
             if seeded != policy.current:
                 policy = replace(policy, seeded=seeded, reset_id=self._documents.reset_id())
         try:
-            published = PoolPolicy.decode(read_own_file(self._file, limits.POOL_POLICY_BYTES_MAX))
+            published = PoolPolicy.decode(json_files.read_content(self._file, links="none"))
         except FileNotFoundError:
             published = PoolPolicy()
         except (OSError, ValueError):

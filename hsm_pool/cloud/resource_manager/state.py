@@ -18,8 +18,8 @@ from typing import Any, Final, Literal
 from hsm_pool import limits
 from hsm_pool.common.azure import firewall, private_link
 from hsm_pool.common.azure.firewall import Firewall
+from hsm_pool.common.files import json_files
 from hsm_pool.common.files.atomic_write import write_atomically
-from hsm_pool.common.files.regular_files import read_own_file
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.data_directory.cloud_settings import is_hsm_name
 from hsm_pool.errors import InvalidField
@@ -141,7 +141,7 @@ def firewall_of(written: Mapping[str, Any]) -> Firewall:
 def read(file: Path, *, must_exist: bool = False) -> Resources:
     """Read the stored resources, or raise StateUnreadable. A pool has no file until its first change."""
     try:
-        return decode(read_own_file(file, FILE_BYTES_MAX), file)
+        return decode(json_files.read_content(file, FILE_BYTES_MAX, links="none"), file)
     except FileNotFoundError:
         if must_exist:
             raise StateUnreadable(f"{file} is missing") from None
@@ -153,7 +153,7 @@ def read(file: Path, *, must_exist: bool = False) -> Resources:
 def decode(content: bytes, file: Path) -> Resources:
     """Parse the content of ``file``, or raise StateUnreadable."""
     try:
-        stored = json.loads(content)
+        stored = json_files.parse(content)
         if stored["format"] != _FORMAT:
             raise StateUnreadable(f"{file} was {other_version(stored['format'], _FORMAT) or 'damaged'}")
         groups = [Group(**item) for item in stored["groups"][: limits.RESOURCE_GROUPS_MAX]]

@@ -17,6 +17,7 @@ from typing import Final
 
 from hsm_pool.cloud.routing.private_network import Origin
 from hsm_pool.common.azure import azure_hosts
+from hsm_pool.common.files import json_files
 from hsm_pool.common.files.atomic_write import write_atomically
 from hsm_pool.common.process import interpreter
 from hsm_pool.data_directory import hsm_routes
@@ -207,7 +208,7 @@ def write(file: Path, routes: Routes) -> None:
 
 def read(file: Path) -> Routes:
     """Raise OSError if the file cannot be read, for example because the pool is not running."""
-    stored = json.loads(file.read_bytes())
+    stored = json_files.read(file)
     for name in ("allowed_hosts", "webhook_hosts", "pool_ports"):
         stored[name] = tuple(stored.get(name, ()))
     stored["first_pool"] = FirstPool(**stored["first_pool"])

@@ -7,12 +7,12 @@ simulator and older firmware images would reject that file if it had unknown fie
 
 from __future__ import annotations
 
-import json
 import uuid
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from hsm_pool.common.files import json_files
 from hsm_pool.common.settings import PartitionSettings
 
 SETTINGS_FILE: Final = "cloud.json"
@@ -56,7 +56,7 @@ def load(settings: PartitionSettings) -> CloudIdentity | None:
     settings_file, certificate_file = files(settings)
     if not (settings_file.is_file() and certificate_file.is_file()):
         return None
-    stored = json.loads(settings_file.read_bytes())
+    stored = json_files.read(settings_file)
     location = stored.get("location", "")
     return CloudIdentity(
         stored["tenant_id"], stored["hsm_name"], str(settings_file), str(certificate_file), location

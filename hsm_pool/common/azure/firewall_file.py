@@ -2,21 +2,16 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final
 
 from hsm_pool.common.azure.firewall import Firewall
-from hsm_pool.common.files import spare_files
-
-_FILE_BYTES_MAX: Final = 256 * 1024
+from hsm_pool.common.files import json_files, spare_files
 
 
 def read(file: Path) -> Firewall:
     """Raise OSError, or one of the errors of :meth:`Firewall.from_fields`."""
-    with file.open("rb") as stream:
-        return Firewall.from_fields(json.loads(stream.read(_FILE_BYTES_MAX)))
+    return Firewall.from_fields(json_files.read(file))
 
 
 def in_force(file: Path, read_copy: Callable[[Path], Firewall] = read) -> Firewall:

@@ -11,7 +11,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.common.files import spare_files
+from hsm_pool.common.files import json_files, spare_files
 
 FILE: Final = "region.json"
 """A pool's file in ``policy/``. A primary that has neither it nor its spare stops replicating."""
@@ -19,7 +19,6 @@ LEAVING_FILE: Final = "region-leaving"
 """Beside it while the region is being removed: it rejects writes, and sends its changes without the lag."""
 LINK_CLIENT: Final = "region-link"
 """The name in the client certificate of the process that carries messages between the regions."""
-_FILE_BYTES_MAX: Final = 16 * 1024
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,8 +43,7 @@ def read(file: Path) -> Region | None:
     """
     for copy in spare_files.copies(file):
         try:
-            with copy.open("rb") as stream:
-                return Region(**json.loads(stream.read(_FILE_BYTES_MAX)))
+            return Region(**json_files.read(copy))
         except FileNotFoundError:
             continue
         except TypeError as error:  # it names the unknown or missing field

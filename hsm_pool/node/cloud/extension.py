@@ -17,7 +17,7 @@ from hsm_pool.client.command_lines import command
 from hsm_pool.client.region_files import LinkReport, Observation, RegionFiles
 from hsm_pool.cloud.resource_manager import state
 from hsm_pool.cloud.routing.routes import HsmRoute, RegionRoute
-from hsm_pool.common.files import spare_files
+from hsm_pool.common.files import json_files, spare_files
 from hsm_pool.common.files.atomic_write import write_atomically
 from hsm_pool.common.held_faults import must_stay_dead
 from hsm_pool.common.process import interpreter
@@ -61,7 +61,7 @@ class Extension:
         self._record_file = files.record_file
         self._record: _Record | None = None
         try:
-            self._record = _Record(**json.loads(self._record_file.read_bytes()))
+            self._record = _Record(**json_files.read(self._record_file))
         except FileNotFoundError:
             pass
         except (ValueError, TypeError):

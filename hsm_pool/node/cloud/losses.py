@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import secrets
 import time
@@ -19,9 +18,8 @@ from hsm_pool.cloud.resource_manager import state
 from hsm_pool.cloud.resource_manager.fields import DEFAULT_LOCATION
 from hsm_pool.cloud.routing import routes
 from hsm_pool.common.azure import cloud_identity, firewall
-from hsm_pool.common.files import spare_files
+from hsm_pool.common.files import json_files, spare_files
 from hsm_pool.common.files.atomic_write import remove_durably, write_atomically
-from hsm_pool.common.files.regular_files import read_regular_file
 from hsm_pool.common.guids import GUID
 from hsm_pool.data_directory import cloud_settings, nested_pools, node_settings
 from hsm_pool.data_directory.pool_files import ADMISSION_POLICY, DirectoryRefused
@@ -30,7 +28,6 @@ from hsm_pool.node.cloud.extension import Extension
 from hsm_pool.node.files import inventory, table
 
 _POOLS: Final = ("hsms/", "regions/")
-_FIREWALL_BYTES_MAX: Final = 1024 * 1024
 _DATABASES: Final = (table.DOCUMENTS, *table.DELIVERY_DATABASES)
 
 
@@ -158,9 +155,9 @@ def network_of(pool: Path) -> dict[str, Any]:
     enforced = firewall.Firewall()
     for file in filter(os.path.lexists, spare_files.copies(pool / "policy" / firewall.FILE)):
         try:
-            enforced = firewall.Firewall.from_fields(json.loads(read_regular_file(file, _FIREWALL_BYTES_MAX)))
+            enforced = firewall.Firewall.from_fields(json_files.read(file, links="hard"))
             break
-        except (OSError, ValueError, KeyError, TypeError, RecursionError):
+        except (OSError, ValueError, KeyError, TypeError):
             # The file exists only if there are rules, so deny all networks unless the other copy is intact.
             enforced = firewall.Firewall((), trusted_services=False)
     if enforced.networks is None:
@@ -175,7 +172,7 @@ def network_of(pool: Path) -> dict[str, Any]:
 
 def _read(file: Path) -> dict[str, Any]:
     try:
-        return dict(json.loads(file.read_bytes()))
+        return dict(json_files.read(file))
     except FileNotFoundError:
         return {}
     except (ValueError, TypeError):

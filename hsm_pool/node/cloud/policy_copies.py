@@ -6,12 +6,11 @@ import errno
 from pathlib import Path
 from typing import Final
 
-from hsm_pool import limits
 from hsm_pool.cloud.resource_manager.supervisor_wait import await_supervisor
 from hsm_pool.common import logs
 from hsm_pool.common.azure.azure_policy.pool_policy import FILE, PoolPolicy
+from hsm_pool.common.files import json_files
 from hsm_pool.common.files.atomic_write import write_atomically
-from hsm_pool.common.files.regular_files import read_own_file
 from hsm_pool.data_directory.pool_files import ADMISSION_POLICY
 
 _SOURCE: Final = Path("token-issuer", FILE)
@@ -55,7 +54,7 @@ class PolicyCopies:
         if version != self._source_version:
             self._source_version = version
             try:
-                self._policy = PoolPolicy.decode(read_own_file(self._source, limits.POOL_POLICY_BYTES_MAX))
+                self._policy = PoolPolicy.decode(json_files.read_content(self._source, links="none"))
             except (OSError, ValueError):  # Resource Manager writes the file again when it starts
                 _log.error("policy assignments are unreadable; the pools keep their copies")
 

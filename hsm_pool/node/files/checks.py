@@ -5,7 +5,6 @@ They detect what a crash, a full disk or an interrupted copy leaves. A file's re
 
 from __future__ import annotations
 
-import json
 import os
 import struct
 from collections.abc import Callable
@@ -13,6 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO, Final
 
+from hsm_pool.common.files import json_files
 from hsm_pool.data_directory import node_settings
 
 Check = Callable[[BinaryIO], bool]
@@ -55,7 +55,10 @@ def der(file: BinaryIO) -> bool:
 
 
 def json_object(file: BinaryIO) -> bool:
-    return _is_object(_read(file))
+    try:
+        return isinstance(json_files.read(Path(file.name), _BYTES_MAX), dict)
+    except json_files.DamagedFile:
+        return False
 
 
 def settings_of_node(file: BinaryIO) -> bool:
@@ -64,13 +67,9 @@ def settings_of_node(file: BinaryIO) -> bool:
 
 
 def json_header(file: BinaryIO) -> bool:
-    return _is_object(file.readline(_BYTES_MAX))
-
-
-def _is_object(content: bytes) -> bool:
     try:
-        return isinstance(json.loads(content), dict)
-    except (ValueError, RecursionError):
+        return isinstance(json_files.parse(file.readline(_BYTES_MAX)), dict)
+    except ValueError:
         return False
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
@@ -36,7 +37,7 @@ class Damage(NamedTuple):
     directory: Path
     name: str
     problem: str
-    """Either "missing", "empty" or "damaged"."""
+    """Either "missing", "empty", "damaged" or "not a regular file"."""
     kind: Kind
     recovery: Recovery
     """REQUIRED instead of the kind's if this directory lacks what is needed to reissue the file."""
@@ -189,7 +190,7 @@ def _problem(path: Path, kind: Kind, entry: str | int | None, *, is_expected: bo
     except OSError as error:
         if is_expected and isinstance(error, FileNotFoundError | NotADirectoryError):
             return "missing"
-        return ""
+        return "not a regular file" if kind.check and error.errno == errno.EINVAL else ""
     if isinstance(entry, str):
         is_complete = is_complete and not inventory.can_restore(path, entry)
     elif entry:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from hsm_pool.common.files.regular_files import read_regular_file
+from hsm_pool.common.files import json_files
 from hsm_pool.errors import FirmwareRefused
-from hsm_pool.partition.firmware.image import IMAGE_BYTES_MAX, SECURITY_VERSION, parse_manifest
+from hsm_pool.partition.firmware.image import SECURITY_VERSION, parse_manifest
 from hsm_pool.partition.firmware.measurement import MANIFEST
 from hsm_pool.partition.firmware.slots import Slots
 
@@ -21,7 +21,7 @@ def error_in(firmware: Path) -> str:
         floor = slots.floor()
         version = SECURITY_VERSION
         if image := slots.path(slots.active().version):
-            version = parse_manifest(read_regular_file(image / MANIFEST, IMAGE_BYTES_MAX)).security_version
+            version = parse_manifest(json_files.read_content(image / MANIFEST, links="hard")).security_version
     except (OSError, FirmwareRefused):
         return ""  # this user cannot read the files, or one is malformed, which is reported separately
     if floor <= version:

@@ -14,7 +14,7 @@ from hsm_pool.client import region_files
 from hsm_pool.common import logs
 from hsm_pool.common.azure import region, rest_formats
 from hsm_pool.common.azure.strictness import Strictness
-from hsm_pool.common.files import spare_files
+from hsm_pool.common.files import json_files, spare_files
 from hsm_pool.common.files.atomic_write import create_directories, remove_durably, write_atomically
 from hsm_pool.common.files.regular_files import read_own_file
 from hsm_pool.data_directory import cloud_settings, nested_pools, node_settings
@@ -60,7 +60,7 @@ def before_start(directory: Path) -> list[damage.Damage]:
         elif each.recovery is Recovery.CERTIFIED:
             _certify(directory, each.path)
         elif each.recovery is Recovery.DUPLICATED:
-            write_atomically(each.path, spare_files.copies(each.path)[1].read_bytes())
+            write_atomically(each.path, json_files.read_content(spare_files.copies(each.path)[1]))
     with suppress(OSError):  # a full disk must not stop the pool
         _add_safeguards(directory, {each.name for each in found if not each.is_reissued})
     if damage.has_client_ca(directory):
@@ -104,7 +104,7 @@ def _add_safeguards(directory: Path, damaged: set[str]) -> None:
     for name in set(table.existing(directory, table.TOKEN_OBJECTS)) - damaged:
         file, spare = spare_files.copies(directory / name)
         if not spare.exists():
-            write_atomically(spare, file.read_bytes())
+            write_atomically(spare, json_files.read_content(file))
     for name in table.existing(directory, ["nodes/N/firmware/active.json", "nodes/N/firmware/installed"]):
         from hsm_pool.node.files import firmware_images  # slow, and few pools are patched
 

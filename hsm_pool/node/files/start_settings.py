@@ -14,6 +14,7 @@ from typing import Final
 
 from hsm_pool.common import logs
 from hsm_pool.common import settings as settings_module
+from hsm_pool.common.files import json_files
 from hsm_pool.common.files.atomic_write import write_atomically
 from hsm_pool.common.files.moved_directory import relocate
 from hsm_pool.common.settings import NodeSettings, PartitionSettings
@@ -44,18 +45,18 @@ def prepare(agent: NodeSettings) -> NodeSettings:
 
 def _is_current(file: Path, content: bytes) -> bool:
     with suppress(OSError):
-        return file.read_bytes() == content and file.stat().st_mode & _MODE == _MODE
+        return json_files.read_content(file) == content and file.stat().st_mode & _MODE == _MODE
     return False
 
 
 def _with_copies(file: Path) -> bytes | None:
-    content = file.read_bytes()
+    content = json_files.read_content(file)
     partition = settings_module.parse(PartitionSettings, content, file)
     copied = node_paths.find(node_paths.Purpose.COPIED, partition)
     if not copied:
         return None
     # Typed settings would add fields that older firmware rejects.
-    document = relocate(json.loads(content), file)
+    document = relocate(json_files.parse(content), file)
     for issuer in filter(None, (document["tokens"], *document["attestation_authorities"])):
         for name in ("keys", "keys_ca_file"):
             if issuer[name] in copied:

@@ -11,12 +11,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.common.files.regular_files import read_regular_file
+from hsm_pool.common.files import json_files
 from hsm_pool.data_directory import node_settings
 from hsm_pool.errors import FirmwareRefused
 from hsm_pool.node.files import firmware_images, table
 from hsm_pool.node.provisioning import pool_firmware
-from hsm_pool.partition.firmware.expiry import METADATA_BYTES_MAX
 from hsm_pool.partition.firmware.image import SECURITY_VERSION, Manifest, inspect_unpacked, unpack
 from hsm_pool.partition.firmware.slots import INSTALLED, Slots
 
@@ -93,7 +92,7 @@ def _signed_version(directory: Path, index: int, old: int, floor: int) -> int:
         settings = node_settings.agent(directory, index).firmware
         if settings is None:
             raise SignedImageNeeded(problem)
-        root = read_regular_file(Path(settings.root_file), METADATA_BYTES_MAX)
+        root = json_files.read_content(Path(settings.root_file), links="hard")
         with tempfile.TemporaryDirectory() as temporary:
             source = FirmwareSource(Path(settings.repository), Path(temporary, "metadata"), root)
             source.refresh()

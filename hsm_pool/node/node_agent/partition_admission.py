@@ -22,6 +22,7 @@ from pathlib import Path
 import grpc
 
 from hsm_pool.common import logs
+from hsm_pool.common.files import json_files
 from hsm_pool.common.files.atomic_write import write_atomically
 from hsm_pool.common.health.node_condition import NodeReport
 from hsm_pool.common.network import inner_channels
@@ -75,7 +76,7 @@ def read(settings: NodeSettings) -> Admission:
     """Return the latest saved admission, whose ``number`` is 0 if there is none."""
     path = Path(settings.data_directory) / _FILE
     try:
-        return Admission(**json.loads(path.read_bytes()))
+        return Admission(**json_files.read(path))
     except (FileNotFoundError, ValueError, TypeError):
         # With a number that is too low, the agent would apply the last replacement again and discard data.
         recovered = Admission(store_disk.noted_admission(settings) or 0, 0, done=True)

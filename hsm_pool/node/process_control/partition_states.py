@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
-import json
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
-from hsm_pool.common.files.regular_files import read_own_file
+from hsm_pool.common.files import json_files
 
+_FILE: Final = "status.json"
 _STATUS_BYTES_MAX: Final = 1024 * 1024
+
+
+def read_status(controller_directory: Path) -> Any:
+    """Return the content of the controller's status file, which is not trusted. Raise OSError."""
+    return json_files.read(controller_directory / _FILE, _STATUS_BYTES_MAX, links="none")
 
 
 def last_observed(controller_directory: Path, since: float = 0.0) -> list[str]:
@@ -16,13 +21,12 @@ def last_observed(controller_directory: Path, since: float = 0.0) -> list[str]:
 
     Return [] if the file is unreadable, or was last written before ``since`` (Unix seconds).
     """
-    file = controller_directory / "status.json"
     try:
-        if file.lstat().st_mtime < since:
+        if (controller_directory / _FILE).lstat().st_mtime < since:
             return []
-        partitions = json.loads(read_own_file(file, _STATUS_BYTES_MAX))["partitions"]
+        partitions = read_status(controller_directory)["partitions"]
         states = [str(entry["state"]) if entry["answering"] else "UNREACHABLE" for entry in partitions]
-    except (OSError, ValueError, LookupError, TypeError, RecursionError):
+    except (OSError, ValueError, LookupError, TypeError):
         return []
     return states if all(map(str.isprintable, states)) else []
 
@@ -30,9 +34,9 @@ def last_observed(controller_directory: Path, since: float = 0.0) -> list[str]:
 def in_maintenance(controller_directory: Path) -> set[int]:
     """Return the partitions of a running restart, patch or replacement, unless the operator drained them."""
     try:
-        work = json.loads(read_own_file(controller_directory / "status.json", _STATUS_BYTES_MAX))["work"]
+        work = read_status(controller_directory)["work"]
         if work["state"] != "running":
             return set()
         return set(work["partitions"]) - set(work["drained_by_operator"])
-    except (OSError, ValueError, LookupError, TypeError, RecursionError):
+    except (OSError, ValueError, LookupError, TypeError):
         return set()

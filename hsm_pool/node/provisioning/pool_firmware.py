@@ -11,6 +11,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
+from hsm_pool.common.files import json_files
 from hsm_pool.common.files.atomic_write import write_atomically
 from hsm_pool.data_directory import node_settings
 from hsm_pool.data_directory.pool_files import ADMISSION_POLICY, DirectoryRefused
@@ -42,7 +43,7 @@ def repository_of(directory: Path) -> Path | None:
 def first_root(repository: Path) -> bytes:
     """Return the root metadata to pin, or raise DirectoryRefused."""
     try:
-        return (repository / locations.FIRST_ROOT).read_bytes()
+        return json_files.read_content(repository / locations.FIRST_ROOT)
     except OSError:
         raise DirectoryRefused(
             f"{repository} is not a firmware repository: cannot read {locations.FIRST_ROOT} in it"

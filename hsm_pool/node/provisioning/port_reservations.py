@@ -19,8 +19,8 @@ from pathlib import Path
 from typing import Final
 
 from hsm_pool.client.waiting import attempts
+from hsm_pool.common.files import json_files
 from hsm_pool.common.files.atomic_write import write_atomically
-from hsm_pool.common.files.regular_files import read_own_file
 from hsm_pool.node.provisioning import new_directory
 
 PARENT = Path("/var/tmp")  # noqa: S108 - _lock checks the owner and mode of the directory in it
@@ -29,7 +29,6 @@ RESERVATIONS_MAX: Final = 500
 reservations. The port range has room for about 780 pools.
 """
 _FILE: Final = "reservations.json"
-_FILE_BYTES_MAX: Final = 8 * 1024 * 1024
 _LOCK_SECONDS: Final = 30.0
 _LOCK_POLL_SECONDS: Final = 0.01
 
@@ -118,7 +117,7 @@ def _read(file: Path) -> list[_Reservation]:
     try:
         return [
             _Reservation(str(entry["directory"]), str(entry["building"]), list(map(int, entry["ports"])))
-            for entry in json.loads(read_own_file(file, _FILE_BYTES_MAX))
+            for entry in json_files.read(file, links="none")
         ]
-    except (OSError, ValueError, TypeError, KeyError, OverflowError, RecursionError):
+    except (OSError, ValueError, TypeError, KeyError, OverflowError):
         return []  # each pool adds its ports again when it starts

@@ -9,7 +9,7 @@ from typing import Final
 
 from hsm_pool.common.azure import firewall, region
 from hsm_pool.common.azure.azure_policy import pool_policy
-from hsm_pool.common.files import spare_files
+from hsm_pool.common.files import json_files, spare_files
 from hsm_pool.common.files.atomic_write import remove_durably, write_atomically
 from hsm_pool.data_directory.pool_files import ADMISSION_POLICY, OWNER_ROOT, PLATFORM_ROOT
 
@@ -52,7 +52,7 @@ def copy_policies(primary: Path, extension: Path) -> None:
         if source is None or not source.exists():
             copy.unlink(missing_ok=True)
         elif not (copy.exists() and filecmp.cmp(source, copy, shallow=False)):  # cached until either changes
-            write_atomically(copy, source.read_bytes(), 0o644)
+            write_atomically(copy, json_files.read_content(source), 0o644)
 
 
 def erase(pool: Path) -> None:

@@ -5,8 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from pathlib import Path
 
-from hsm_pool import limits
-from hsm_pool.common.files import spare_files
+from hsm_pool.common.files import json_files, spare_files
 from hsm_pool.common.files.atomic_write import write_atomically
 from hsm_pool.data_directory.pool_files import ADMISSION_POLICY
 from hsm_pool.errors import InvalidField
@@ -43,7 +42,5 @@ def _is_valid(content: bytes) -> bool:
 
 def _read(file: Path) -> bytes:
     with suppress(OSError):
-        if file.is_file():
-            with file.open("rb") as stream:
-                return stream.read(2 * limits.RELEASE_POLICY_BYTES_MAX + 1)  # as much as a partition reads
+        return json_files.read_content(file)
     return b""

@@ -18,6 +18,7 @@ from typing import Final
 
 from hsm_pool import limits
 from hsm_pool.common import logs
+from hsm_pool.common.files import json_files
 from hsm_pool.common.files.atomic_write import write_atomically
 from hsm_pool.common.files.regular_files import read_regular_file
 from hsm_pool.common.settings import PartitionSettings
@@ -89,7 +90,7 @@ class _Copy:
 
     def _stored(self) -> bytes:
         with suppress(OSError):
-            return self.file.read_bytes()
+            return json_files.read_content(self.file)
         return b""
 
 

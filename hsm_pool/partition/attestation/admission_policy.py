@@ -14,8 +14,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from hsm_pool import limits
-from hsm_pool.common.files import spare_files
+from hsm_pool.common.files import json_files, spare_files
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.attestation.claims import DebugStatus
 from hsm_pool.partition.attestation.evidence import measurement
@@ -94,7 +93,7 @@ def document_in_force(path: Path, read: Callable[[Path], bytes] | None = None) -
         InvalidField: The spare is needed, and is invalid too.
         OSError: A copy that is needed cannot be read.
     """
-    read = read or _read_bytes
+    read = read or json_files.read_content
     _, spare = spare_files.copies(path)
     with suppress(FileNotFoundError, InvalidField):
         return _validated(read(path), path)
@@ -107,16 +106,18 @@ def document_in_force(path: Path, read: Callable[[Path], bytes] | None = None) -
 def error_in(path: Path) -> str:
     """Return why the policy file is invalid, or "" if it is valid or cannot be read."""
     try:
-        parse(_read_bytes(path))
+        parse(json_files.read_content(path))
     except InvalidField as error:
         return error.message
+    except json_files.DamagedFile as error:
+        return str(error.strerror)
     except OSError:
         return ""
     return ""
 
 
 def _read(path: Path) -> ReleasePolicy:
-    return parse(_validated(_read_bytes(path), path))
+    return parse(_validated(json_files.read_content(path), path))
 
 
 def _validated(document: bytes, path: Path) -> bytes:
@@ -125,11 +126,6 @@ def _validated(document: bytes, path: Path) -> bytes:
     except InvalidField as error:
         raise InvalidField(f"{error.message} ({path})", field="release_policy") from None
     return document
-
-
-def _read_bytes(path: Path) -> bytes:
-    with path.open("rb") as stream:
-        return stream.read(2 * limits.RELEASE_POLICY_BYTES_MAX + 1)  # allows for UTF-16
 
 
 def default_policy(

@@ -23,6 +23,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
 from hsm_pool import __version__
+from hsm_pool.common.files import json_files
 from hsm_pool.common.settings import PartitionSettings
 from hsm_pool.partition.attestation.claims import Claims, DebugStatus
 from hsm_pool.partition.firmware.image import PRODUCT_ID
@@ -234,7 +235,7 @@ def _signer(settings: PartitionSettings) -> bytes:
     """
     if settings.firmware is None or not running().version:
         return b""
-    return hashlib.sha256(Path(settings.firmware.root_file).read_bytes()).digest()
+    return hashlib.sha256(json_files.read_content(Path(settings.firmware.root_file))).digest()
 
 
 def _public_key_info(certificate: x509.Certificate) -> bytes:

@@ -16,6 +16,7 @@ from typing import Any
 from cryptography import x509
 
 from hsm_pool import limits
+from hsm_pool.common.files import json_files
 from hsm_pool.common.files.atomic_write import write_atomically
 from hsm_pool.errors import CheckpointRefused
 from hsm_pool.partition.audit import files
@@ -154,8 +155,7 @@ def read_peers(path: Path) -> list[dict[str, Any]]:
         OSError: The file cannot be read.
     """
     try:
-        with path.open("rb") as stream:
-            document = files.parse_json(stream.read(limits.AUDIT_PEERS_BYTES_MAX))
+        document = json_files.read(path, limits.AUDIT_PEERS_BYTES_MAX)
         if other := other_version(document["format"], files.FORMAT):
             raise files.Unreadable(f"unsupported format version: {path.name} was {other}")
         entries = list(document["logs"])

@@ -14,6 +14,7 @@ from hsm_pool.common.azure.azure_policy import pool_policy
 from hsm_pool.common.azure.azure_policy.pool_policy import PoolPolicy
 from hsm_pool.common.azure.compat_rules import RULES
 from hsm_pool.common.azure.resource_ids import SUBSCRIPTION_KEY
+from hsm_pool.common.files import json_files
 from hsm_pool.common.settings import PartitionSettings
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.attestation import admission_policy
@@ -124,8 +125,8 @@ def _policy_in_force(settings: PartitionSettings, state: State) -> PoolPolicy:
     record = state.get(AZURE_POLICY)
     stored = PoolPolicy.decode(record.document) if isinstance(record, AzurePolicyRecord) else PoolPolicy()
     try:
-        with Path(settings.admission_policy_file).with_name(pool_policy.FILE).open("rb") as file:
-            copy = PoolPolicy.decode(file.read(limits.POOL_POLICY_BYTES_MAX + 1))
+        file = Path(settings.admission_policy_file).with_name(pool_policy.FILE)
+        copy = PoolPolicy.decode(json_files.read_content(file))
     except (OSError, ValueError):
         return stored
     return copy if copy.revision >= stored.revision else stored

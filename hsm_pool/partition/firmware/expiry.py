@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import json
-import os
 from datetime import datetime
 from pathlib import Path
 from typing import Any, Final
 
-from hsm_pool.common.files.regular_files import open_regular_file
+from hsm_pool.common.files import json_files
 
 ROLES: Final = ("root", "timestamp", "snapshot", "targets")
 METADATA_BYTES_MAX: Final = 512 * 1024
@@ -29,5 +27,4 @@ def expiry_times(repository: Path) -> dict[str, float]:
 
 
 def _read(file: Path) -> Any:
-    with os.fdopen(open_regular_file(file.resolve(), os.O_RDONLY), "rb") as stream:
-        return json.loads(stream.read(METADATA_BYTES_MAX))["signed"]
+    return json_files.read(file, METADATA_BYTES_MAX)["signed"]

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import importlib.util
 import io
-import json
 import re
 import shutil
 import struct
@@ -17,6 +16,7 @@ import zlib
 from dataclasses import asdict, dataclass
 from pathlib import Path, PurePosixPath
 
+from hsm_pool.common.files import json_files
 from hsm_pool.common.files.atomic_write import fsync_path
 from hsm_pool.errors import FirmwareRefused
 from hsm_pool.partition.firmware.measurement import MANIFEST, PACKAGES, files_of, measure
@@ -74,9 +74,9 @@ def parse_manifest(data: bytes) -> Manifest:
         FirmwareRefused: The manifest is malformed, has a version out of range, or is for another product.
     """
     try:
-        fields = json.loads(data)
+        fields = json_files.parse(data)
         manifest = Manifest(fields["version"], fields["security_version"], fields["product_id"])
-    except (ValueError, TypeError, KeyError, RecursionError):
+    except (ValueError, TypeError, KeyError):
         raise FirmwareRefused(
             'the image manifest must be a JSON object with the fields "version", "security_version" and '
             '"product_id"'
@@ -160,7 +160,7 @@ def inspect_unpacked(directory: Path) -> tuple[Manifest, bytes]:
         FirmwareRefused: The manifest is missing or invalid, or a package is missing.
     """
     try:
-        manifest = (directory / MANIFEST).read_bytes()
+        manifest = json_files.read_content(directory / MANIFEST)
     except OSError:
         raise FirmwareRefused("the image has no manifest") from None
     roots = {package: directory / package for package in PACKAGES}

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from functools import cache
 
+from hsm_pool.common.files import json_files
 from hsm_pool.partition.firmware.image import SECURITY_VERSION, installed_roots, parse_manifest
 from hsm_pool.partition.firmware.measurement import MANIFEST, measure
 from hsm_pool.partition.firmware.slots import INSTALLED
@@ -30,6 +31,6 @@ def running() -> Running:
     file = roots["hsm_pool"].parent / MANIFEST
     if not file.is_file():
         return Running(INSTALLED, SECURITY_VERSION, measure(roots))
-    content = file.read_bytes()
+    content = json_files.read_content(file)
     manifest = parse_manifest(content)
     return Running(manifest.version, manifest.security_version, measure(roots, content))

@@ -14,7 +14,6 @@ terminates it and rolls back.
 from __future__ import annotations
 
 import json
-import os
 import shutil
 from collections.abc import Collection
 from contextlib import suppress
@@ -22,8 +21,9 @@ from dataclasses import asdict, dataclass, fields, replace
 from pathlib import Path
 
 from hsm_pool.common import logs
+from hsm_pool.common.files import json_files
 from hsm_pool.common.files.atomic_write import write_atomically
-from hsm_pool.common.files.regular_files import open_regular_file, read_own_file
+from hsm_pool.common.files.regular_files import read_own_file
 from hsm_pool.errors import FirmwareRefused
 from hsm_pool.partition.firmware.failures import Failure
 from hsm_pool.partition.firmware.image import (
@@ -97,16 +97,11 @@ class Slots:
             FirmwareRefused: The state file is malformed.
         """
         try:
-            return Active(**json.loads(self._read_state()))
+            return Active(**json_files.read(self._file, links="hard"))
         except FileNotFoundError:
             return Active()
         except (ValueError, TypeError):
             raise FirmwareRefused("the firmware state file active.json is malformed") from None
-
-    def _read_state(self) -> bytes:
-        # The partition's user can write here, and a pipe would block the supervisor.
-        with os.fdopen(open_regular_file(self._file, os.O_RDONLY), "rb") as file:
-            return file.read(IMAGE_BYTES_MAX)
 
     def has_state(self) -> bool:
         return self._file.exists()
@@ -130,8 +125,8 @@ class Slots:
         if version == INSTALLED:
             return self.installed_measurement() in {b"", measurement}
         # This metadata is already verified, and the TUF library is slow to import.
-        with suppress(ValueError, LookupError, TypeError, AttributeError, RecursionError):
-            metadata = json.loads(_read_text(self._directory / "metadata/targets.json"))
+        with suppress(OSError, ValueError, LookupError, TypeError, AttributeError):
+            metadata = json_files.read(self._directory / "metadata/targets.json", links="none")
             for target in metadata["signed"]["targets"].values():
                 if target["custom"]["version"] == version:
                     return bool(target["custom"]["measurement"] == measurement.hex())

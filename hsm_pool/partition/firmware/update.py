@@ -28,6 +28,7 @@ from tuf.api.exceptions import (
 from tuf.api.metadata import Metadata, Targets
 from tuf.ngclient import FetcherInterface, Updater, UpdaterConfig
 
+from hsm_pool.common.files import json_files
 from hsm_pool.common.files.atomic_write import write_atomically
 from hsm_pool.common.files.regular_files import open_regular_file
 from hsm_pool.errors import FirmwareRefused
@@ -177,7 +178,7 @@ class FirmwareSource:
         if not path.exists():
             return {}
         try:
-            targets = Metadata[Targets].from_file(str(path)).signed
+            targets = Metadata[Targets].from_bytes(json_files.read_content(path)).signed
         except (RepositoryError, OSError, ValueError) as error:
             raise FirmwareRefused(
                 f"the cached firmware metadata is not readable: {type(error).__name__}"

@@ -6,6 +6,7 @@ import json
 from pathlib import Path
 
 from hsm_pool.common import logs
+from hsm_pool.common.files import json_files
 from hsm_pool.common.files.atomic_write import write_atomically
 from hsm_pool.partition.firmware.failures import Failure
 
@@ -42,6 +43,6 @@ class Verdicts:
 
     def _read(self) -> dict[str, object]:
         try:
-            return dict(json.loads(self._file.read_bytes()))
+            return dict(json_files.read(self._file))
         except (OSError, ValueError, TypeError):
             return {}

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from hsm_pool import limits
 from hsm_pool.common.azure.azure_policy.pool_policy import PoolPolicy
+from hsm_pool.common.files import json_files
 from hsm_pool.errors import DisallowedByPolicy, VersionsDiffer
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.core.commands import SetAzurePolicy
@@ -47,8 +47,7 @@ class PolicyUpdates:
             identity = status.st_ino, status.st_size, status.st_ctime_ns, stored
             if identity == self._applied:
                 return
-            with self._file.open("rb") as file:
-                policy = PoolPolicy.decode(file.read(limits.POOL_POLICY_BYTES_MAX + 1))
+            policy = PoolPolicy.decode(json_files.read_content(self._file))
         except FileNotFoundError:
             return
         except (OSError, ValueError):

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING
 
 import structlog
 
+from hsm_pool.common.files import json_files
 from hsm_pool.common.settings import PartitionSettings
 from hsm_pool.errors import FirmwareRefused, FirmwareUnavailable
 from hsm_pool.partition.attestation import admission_policy as admission
@@ -112,7 +113,7 @@ class PartitionFirmware:
         from hsm_pool.partition.firmware.update import FirmwareSource  # loads TUF, which few pools use
 
         directory = Path(firmware.directory)
-        root = Path(firmware.root_file).read_bytes()
+        root = json_files.read_content(Path(firmware.root_file))
         self._slots = Slots(directory)
         self._source = FirmwareSource(Path(firmware.repository), directory / "metadata", root)
         return self._slots

@@ -14,6 +14,7 @@ from typing import Final
 
 import structlog
 
+from hsm_pool.common.files import json_files
 from hsm_pool.common.files.atomic_write import write_atomically
 from hsm_pool.common.health.disk_reports import DiskReport, DiskVersion
 from hsm_pool.partition.deadline import boot_time
@@ -32,7 +33,7 @@ class PeerDisks:
         self._reports: dict[int, tuple[float, DiskReport]] = {}
         self._versions: dict[int, DiskVersion] = {}
         try:
-            stored = dict(json.loads(self._file.read_bytes()))
+            stored = dict(json_files.read(self._file))
             self._versions = {int(index): DiskVersion.parse(version) for index, version in stored.items()}
         except FileNotFoundError:
             pass

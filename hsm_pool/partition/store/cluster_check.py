@@ -14,6 +14,7 @@ from pathlib import Path
 
 import structlog
 
+from hsm_pool.common.files import json_files
 from hsm_pool.common.files.atomic_write import write_atomically
 from hsm_pool.common.settings import StoreSettings
 from hsm_pool.partition.core.cluster import store_cluster
@@ -87,7 +88,7 @@ class ClusterCheck:
         if self._file is None or not self._file.exists():
             return None
         try:
-            stored = json.loads(self._file.read_bytes())
+            stored = json_files.read(self._file)
             if stored["endpoints"] == self._endpoints:
                 return Cluster(int(stored["cluster_id"], 16), frozenset(stored["members"]))
         except (OSError, ValueError, TypeError, KeyError):

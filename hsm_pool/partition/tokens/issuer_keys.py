@@ -18,6 +18,7 @@ from joserfc.errors import JoseError
 from joserfc.jwk import ECKey, RSAKey
 
 from hsm_pool import limits
+from hsm_pool.common.files import json_files
 from hsm_pool.common.network import issuer_server
 from hsm_pool.errors import PartitionStarting, Unauthenticated
 from hsm_pool.partition.deadline import boot_time
@@ -98,8 +99,7 @@ class IssuerKeys:
         try:
             if self._is_url:
                 return self._fetch()
-            with Path(self._source).open("rb") as stream:
-                return stream.read(limits.TOKEN_KEYS_BYTES_MAX + 1)
+            return json_files.read_content(Path(self._source))
         except (OSError, ValueError):  # urllib's errors and ssl's are OSErrors
             raise KeysUnavailable from None
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import shutil
 import threading
 import time
@@ -12,6 +11,7 @@ from pathlib import Path
 
 from hsm_pool.data_directory.pool_files import node_directory
 from hsm_pool.limits import PARTITIONS
+from hsm_pool.node.process_control import partition_states
 from hsm_pool.partition.core.cluster.membership import INCARNATIONS_PER_ADMISSION
 from hsm_pool.tools.harness.attended_pool import AttendedPool
 from hsm_pool.tools.harness.local_pool import wait_for
@@ -35,7 +35,7 @@ def patch(pool: AttendedPool, version: int, on_patched: Callable[[int], None]) -
     def watch() -> None:
         while remaining and not finished.wait(_POLL_SECONDS):
             # A status command for each poll would take CPU time from the patch.
-            status = json.loads((pool.directory / "fabric/status.json").read_bytes())
+            status = partition_states.read_status(pool.directory / "fabric")
             for index in status["work"].get("done", ()):
                 if index in remaining:
                     remaining.remove(index)

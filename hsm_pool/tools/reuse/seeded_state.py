@@ -27,6 +27,7 @@ from hsm_pool.client.pool import Pool
 from hsm_pool.cloud.client import CloudClient
 from hsm_pool.common import held_faults
 from hsm_pool.common.audit.audited_operations import Effect
+from hsm_pool.common.files import json_files
 from hsm_pool.common.files.atomic_write import write_atomically
 from hsm_pool.data_directory import development_client
 from hsm_pool.errors import MHSMError
@@ -105,7 +106,7 @@ def _save(slot: Slot, pool: Pool) -> _Snapshot:
 
 
 def _restore(slot: Slot, pool: Pool) -> _Snapshot:
-    snapshot = _Snapshot(**json.loads(slot.snapshot.read_bytes()))
+    snapshot = _Snapshot(**json_files.read(slot.snapshot))
     if not 0 <= real_clock.time() - snapshot.seeded_at <= limits.REUSE_AGE_SECONDS_MAX:
         raise _NotReusable(f"the idle pool was seeded over {limits.REUSE_AGE_SECONDS_MAX // 60} minutes ago")
     _check_services(slot.pool)
@@ -216,7 +217,7 @@ def _reject(reason: str) -> None:
 
 
 def _check_logs(pool: Pool, positions_file: Path) -> None:
-    starts, ends = json.loads(positions_file.read_bytes()), _log_sizes(pool)
+    starts, ends = json_files.read(positions_file), _log_sizes(pool)
     if sum(ends) - sum(starts) > limits.REUSE_AUDIT_RECORDS_MAX:
         raise _NotReusable(f"an earlier run left more than {limits.REUSE_AUDIT_RECORDS_MAX:,} audit records")
     for index, (start, end) in enumerate(zip(starts, ends, strict=True)):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import fcntl
+import json
 import os
 import shutil
 from collections.abc import Iterator
@@ -13,6 +14,7 @@ import pytest
 
 from hsm_pool.client.connection import NoConnection, PoolStarting, load_connection, load_running
 from hsm_pool.client.pool import Pool
+from tests.support.file_damage import UNREADABLE_WAYS, damage
 from tests.unit.tools.ceremony_runner.helpers import make_administrator
 
 
@@ -82,3 +84,19 @@ def test_an_unreadable_connection_file_is_not_reported_as_missing(tmp_path: Path
     file.symlink_to(file)  # permissions would not stop root
     with pytest.raises(NoConnection, match=r"cannot read .*: Too many levels of symbolic links"):
         load_connection(file)
+
+
+@pytest.mark.parametrize("indexes", [[], [0], [0, 1, 1], [2, 1, 0]])
+def test_a_connection_file_must_list_every_partition(directory: Path, indexes: list[int]) -> None:
+    file = directory / "connection.json"
+    stored = json.loads(file.read_text())
+    file.write_text(json.dumps(stored | {"partitions": [stored["partitions"][index] for index in indexes]}))
+    with pytest.raises(NoConnection, match=r'connection\.json .*"partitions" field must list'):
+        load_connection(directory)
+
+
+@pytest.mark.parametrize("way", UNREADABLE_WAYS)
+def test_a_connection_file_that_would_block_or_exhaust_a_client_is_named(directory: Path, way: str) -> None:
+    damage(directory / "connection.json", way)
+    with pytest.raises(NoConnection, match=r"connection\.json is not a connection file: \w"):
+        load_connection(directory)

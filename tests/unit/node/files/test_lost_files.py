@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import json
+import re
 import shutil
 import sqlite3
 import subprocess
@@ -24,7 +25,7 @@ from hsm_pool.data_directory import node_settings
 from hsm_pool.data_directory.pool_files import ADMISSION_POLICY, DirectoryRefused
 from hsm_pool.node.cloud import extension_pool, hosted_pool
 from hsm_pool.node.files import inventory, repair, table
-from hsm_pool.node.files.damage import find_in_all_pools
+from hsm_pool.node.files.damage import find_in_all_pools, find_invalid_policies
 from hsm_pool.node.provisioning import pki, pool_firmware, region_state, stored_options
 from hsm_pool.node.provisioning.layout import NewPool, provision
 from hsm_pool.partition.firmware import image
@@ -34,7 +35,7 @@ from hsm_pool.partition.firmware.update import FirmwareSource
 from hsm_pool.pkcs11.constants import Attribute, ObjectClass
 from hsm_pool.pkcs11.kept_objects import StoredObjects
 from hsm_pool.tools.development import development_firmware
-from tests.support.file_damage import WAYS, damage
+from tests.support.file_damage import UNREADABLE_WAYS, WAYS, damage
 from tests.support.file_damage import start_without_processes as start
 
 pytestmark = pytest.mark.slow
@@ -120,6 +121,33 @@ def test_a_lost_file_stops_the_start_until_its_loss_is_accepted(directory, origi
     stored = state.read(directory / table.RESOURCES)
     assert stored.first_pool_extension == EXTENSION
     assert stored.hsms["second"].purge_protection
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("way", UNREADABLE_WAYS)
+def test_every_json_file_is_named_or_replaced_if_it_cannot_be_read(original, tmp_path, way):
+    """The start neither blocks nor crashes, and names the file unless it can do without it."""
+    names = {
+        "nodes/1/firmware/active.json",
+        *(str(path.relative_to(original)) for path in original.rglob("*.json")),
+    }
+    for name in sorted(name for name in names if not re.search(r"nodes/[02]/|(hsms|regions)/\w+/", name)):
+        directory = shutil.copytree(original, tmp_path / "pool", symlinks=True)
+        (directory / name).parent.mkdir(exist_ok=True)
+        (directory / name).touch()
+        damage(directory / name, way)
+        found = [*find_in_all_pools(directory), *find_invalid_policies(directory)]
+        is_reported = name in {each.name for each in found}
+        try:
+            start(directory)
+            message = ""
+        except (Failure, DirectoryRefused, OSError) as error:
+            message = str(error)
+        if message:
+            assert name in message
+        else:
+            assert is_reported or table.kind_of(name).recovery is table.Recovery.GENERATED, name
+        shutil.rmtree(directory)
 
 
 @pytest.mark.parametrize(("suffixes", "rules"), [([""], 1), (["", ".spare"], 0)])

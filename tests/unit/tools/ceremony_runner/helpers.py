@@ -6,10 +6,11 @@ import json
 import subprocess
 import sys
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
+from hsm_pool.client.connection import PartitionConnection
 from hsm_pool.common import timestamps
 from hsm_pool.node.provisioning.pki import Authority
 from hsm_pool.tools.ceremony_runner import transcript
@@ -71,7 +72,7 @@ def make_administrator(directory: Path, authority: Authority | None = None) -> A
                 "key_file": str(directory / "administrator.key"),
             }
         },
-        "partitions": [],
+        "partitions": [asdict(PartitionConnection(index, *[""] * 7, {})) for index in range(3)],
         "store": {},
         "fabric_controller": {},
         "supervisor": {"process_id": 0},
