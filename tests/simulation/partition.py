@@ -267,10 +267,8 @@ class Partition:
             case "create":
                 return ("ok", self._create(serving, call, key, argument, request))
             case "update":
-                return (
-                    "ok",
-                    Keys(partition).update(call, key, Attributes(enabled=argument), KeyChange(), request),
-                )
+                keys = Keys(partition, cast("Any", None))
+                return ("ok", keys.update(call, key, Attributes(enabled=argument), KeyChange(), request))
             case "delete":
                 objects.delete(call, key, request)
             case "recover":

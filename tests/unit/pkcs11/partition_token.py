@@ -49,7 +49,7 @@ class PartitionPool(Methods):
         self._services = {
             "mhsm.keys.v1.KeyService": KeyService(
                 Objects(partition, _NOTHING),
-                Keys(partition),
+                Keys(partition, _NOTHING),
                 KeyCreation(partition, CallQueues()),
                 _NOTHING,
                 _NOTHING,
