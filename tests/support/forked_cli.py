@@ -34,7 +34,7 @@ _PRELOADED = (
     "hsm_pool.cli.pool.programs.env_commands",
     "hsm_pool.cli.pool.pool_commands",
     "hsm_pool.cli.pool.programs.run_command",
-    "hsm_pool.cli.pool.up.start_readiness",
+    "hsm_pool.cli.pool.up.activation",
     "hsm_pool.cli.pool.status_command",
     "hsm_pool.cli.pool.up.up_report",
     "hsm_pool.cli.pool.up.up_command",

@@ -149,7 +149,8 @@ def kill(partition: int, what: str, signal_name: str, data_dir: Path, as_json: b
         from hsm_pool.tools.chaos.faults import signalled  # both are slow to import
         from hsm_pool.tools.chaos.under_test import PoolUnderTest
 
-        signalled.record(PoolUnderTest(directory), partition, sent, signal.Signals[f"SIG{signal_name}"])
+        record = signalled.begin_holds if signal_name == "STOP" else signalled.end_holds
+        record(PoolUnderTest(directory), partition, sent)
     report(
         {"partition": partition, "signal": signal_name, "process_ids": sent},
         as_json=as_json,

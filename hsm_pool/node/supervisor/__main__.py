@@ -27,6 +27,7 @@ from hsm_pool.data_directory import changed_defaults
 from hsm_pool.data_directory.pool_files import DirectoryRefused, record_version
 from hsm_pool.node.files import inventory
 from hsm_pool.node.forking.idle_forks import IdleFork
+from hsm_pool.node.process_control import resumed_pauses
 from hsm_pool.node.process_control.processes import SignalPipe, drop_relative_import_paths, rotate_log_if_full
 from hsm_pool.node.provisioning import region_state
 from hsm_pool.node.supervisor import connection_file
@@ -77,6 +78,7 @@ class Supervisor:
             rotate_log_if_full(self._directory, "supervisor")
             self._files.update_policy_directory()
             self._image_reload.update(has_changed=self._pool.key_sets.update())
+            resumed_pauses.forget(self._directory)
             changed |= self._apply_region_controls()
             if self._pool.cloud:
                 self._pool.cloud.reconcile()

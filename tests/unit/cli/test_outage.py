@@ -4,18 +4,12 @@ from __future__ import annotations
 
 import json
 import re
-import socket
-from contextlib import closing
-from dataclasses import replace
 
 import pytest
 from click.testing import CliRunner
 
 from hsm_pool.cli.pool import status_command
-from hsm_pool.cli.pool.up import start_readiness
-from hsm_pool.cli.pool.up.start_readiness import Readiness
 from hsm_pool.client import calls
-from hsm_pool.client.connection import RestConnection
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.health.fault_cause import FaultCause
 from hsm_pool.common.health.member_health import MemberHealth
@@ -86,45 +80,6 @@ def test_the_status_names_the_way_back(status, responses, exit_code, permanent, 
     outage = json.loads(result.stdout).get("outage", {})
     assert outage.get("permanent") is permanent
     assert outage.get("next", commands) == commands
-
-
-@pytest.mark.parametrize(
-    ("responses", "is_ready", "serves"),
-    [
-        ([QUARANTINED, QUARANTINED, LOADING], False, False),
-        ([LOADING, SERVING, LOADING], True, True),
-        ([QUARANTINED, LOCKED, LOCKED], True, False),
-        ([SERVING, LOCKED, LOCKED], False, False),
-        ([reporting("SERVING", state_cause="STATE_CAUSE_STORE_CORRUPT")] * 3, True, False),
-    ],
-)
-def test_a_start_waits_until_it_is_known_whether_the_pool_serves(
-    api_pool, monkeypatch, responses, is_ready, serves
-):
-    monkeypatch.setattr(Pool, "partition_status", lambda _, index: responses[index])
-    connection = api_pool.connection
-    monkeypatch.setattr(type(connection.partitions[0]), "is_here", True)
-    for entry in connection.partitions:
-        entry.process_ids["partition"] = 1
-    with closing(Readiness(0)) as readiness:
-        progress = readiness.check(connection, first_only=False)
-    assert (progress.states is not None, progress.serves) == (is_ready, serves)
-
-
-def test_a_start_waits_until_the_rest_port_listens(api_pool, monkeypatch):
-    monkeypatch.setattr(Pool, "partition_status", lambda *_: SERVING)
-    monkeypatch.setattr(start_readiness, "_REST_PORT_SECONDS", 60)
-    connection = api_pool.connection
-    monkeypatch.setattr(type(connection.partitions[0]), "is_here", True)
-    for entry in connection.partitions:
-        entry.process_ids["partition"] = 1
-    with socket.socket() as port, closing(Readiness(0)) as readiness:
-        port.bind(("127.0.0.1", 0))
-        rest = RestConnection(f"https://127.0.0.1:{port.getsockname()[1]}", *[""] * 5)
-        connection = replace(connection, rest=rest)
-        assert readiness.check(connection, first_only=False).states is None
-        port.listen()
-        assert readiness.check(connection, first_only=False).serves
 
 
 @pytest.mark.parametrize(

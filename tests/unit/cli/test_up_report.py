@@ -12,8 +12,7 @@ from click.testing import CliRunner
 
 from hsm_pool.cli.common.options import data_directory_option
 from hsm_pool.cli.pool.up import up_report
-from hsm_pool.cli.pool.up.pool_start import PoolStart
-from mhsm.enclave.v1 import enclave_pb2
+from hsm_pool.cli.pool.up.start_readiness import Started
 
 
 @pytest.mark.parametrize("given", [True, False])
@@ -35,8 +34,7 @@ def test_suggestions_repeat_the_data_directory_where_it_is_an_option(
     @click.command()
     @data_directory_option
     def up(data_dir: Path) -> None:
-        states = [enclave_pb2.PARTITION_STATE_SERVING]
-        up_report.report_started(data_dir, states, PoolStart(data_dir), created=True, as_json=False)
+        up_report.report_started(data_dir, Started(("SERVING",)), created=True, joined=False, as_json=False)
 
     arguments = ["--data-dir", str(tmp_path)] if given else []
     result = CliRunner().invoke(up, arguments, env={"MHSM_DATA_DIR": str(tmp_path)})
@@ -45,5 +43,5 @@ def test_suggestions_repeat_the_data_directory_where_it_is_an_option(
     assert result.stderr.splitlines() == [
         f"next: mhsm status{option}",
         f"next: mhsm run{option} -- COMMAND",
-        f"next: mhsm env{option} --proxy",
+        f"next: mhsm env --proxy{option}",
     ]

@@ -61,6 +61,19 @@ def test_a_secret_file_is_read_as_editors_save_it(directory: Path, encoding: str
     assert development_client.client_secret(directory / "token-issuer") == SECRET
 
 
+def test_turning_on_purge_protection_is_reported_once(directory: Path) -> None:
+    reports = ["purge protection is now on" in up(directory, "--purge-protection").stderr for _ in range(2)]
+    assert reports == [True, False]
+
+
+@pytest.mark.parametrize("options", [(), ("--foreground",)])
+def test_changed_defaults_are_left_to_the_supervisors_log_in_the_foreground(
+    directory: Path, options: tuple[str, ...]
+) -> None:
+    (directory / "last-version").write_text("1.9.0\n")
+    assert ("changes this pool's defaults" in up(directory, *options).stderr) == (not options)
+
+
 def test_the_secret_variable_can_be_ignored(directory: Path) -> None:
     assert up(directory, "--ignore-env", MHSM_CLIENT_SECRET=SECRET).exit_code == 0
     assert development_client.client_secret(directory / "token-issuer") != SECRET

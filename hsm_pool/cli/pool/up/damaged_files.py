@@ -9,8 +9,9 @@ from pathlib import Path
 import click
 
 from hsm_pool.cli.common.exit_codes import fail
-from hsm_pool.cli.common.suggestions import print_next_steps, quote, with_pool_options
+from hsm_pool.cli.common.suggestions import print_next_steps, with_pool_options
 from hsm_pool.cli.common.terminal import echo, warn
+from hsm_pool.client.command_lines import for_pool
 from hsm_pool.common import effects
 from hsm_pool.data_directory import cloud_settings
 from hsm_pool.node.files import damage, inventory, unusable
@@ -127,7 +128,7 @@ def _warn_of_damage(directory: Path, found: list[damage.Damage]) -> None:
     for each in found:
         remedy = with_pool_options(each.remedy)
         if each.recovery is Recovery.REBUILT and each.directory != directory:
-            remedy = f"{each.remedy} --data-dir {quote(each.directory)}"
+            remedy = for_pool(each.remedy, each.directory)
         groups.setdefault(remedy, []).append(each)
     for remedy, group in groups.items():
         warn(damage.describe(group))

@@ -126,7 +126,7 @@ def _steps_to_get(needed: Minor) -> str:
     steps = [_CHOOSE]
     built = etcd_versions.parse(etcd_package.RELEASE.removeprefix("v"))
     if built and needed <= built[:2]:
-        steps.append(f"to get etcd {text(built)}, run mhsm setup --build")
+        steps.append(f"to get etcd {text(built)}:\nmhsm setup --build")
     return "\n".join(steps)
 
 

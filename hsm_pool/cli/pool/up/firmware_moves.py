@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from hsm_pool.cli.common.exit_codes import fail
-from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.common.terminal import warn
+from hsm_pool.client.command_lines import command
 from hsm_pool.node.files import table
 from hsm_pool.node.process_control.process_facts import supervisor_process_id
 
@@ -49,7 +49,7 @@ def apply(moves: dict[Path, list[Move]]) -> None:
 def _release_steps(pool: Path) -> str:
     from hsm_pool.tools.development import development_firmware
 
-    command = f"mhsm firmware release --data-dir {quote(pool)}"
     if development_firmware.is_available(development_firmware.primary_of(pool)):
-        return command
-    return f"{command} --keys keys\nkeys is the directory with the signing keys of the pool's repository"
+        return command("mhsm firmware release --data-dir {}", pool)
+    release = command("mhsm firmware release --data-dir {} --keys DIRECTORY", pool)
+    return f"{release}\nDIRECTORY has the signing keys of the pool's repository"

@@ -52,7 +52,7 @@ def ask_peers(directory: Path, index: int) -> None:
         fail(
             "--accept-loss: the etcd members of both other machines run with intact disks, so no loss is "
             "necessary",
-            f"start without the option; the status then leads to mhsm-fabric replace {index}\nmhsm up",
+            f"start without the option; the status then leads to a replacement of node {index}\nmhsm up",
         )
     for endpoint, fault in silent.items():
         warn(

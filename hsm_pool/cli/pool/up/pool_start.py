@@ -9,6 +9,7 @@ import subprocess
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -21,7 +22,7 @@ from hsm_pool.client.waiting import attempts, wait_until
 from hsm_pool.common import held_faults
 from hsm_pool.common.settings import listened_on
 from hsm_pool.data_directory import cloud_settings
-from hsm_pool.limits import START_SECONDS_DEFAULT
+from hsm_pool.limits import PARTITIONS, START_SECONDS_DEFAULT
 from hsm_pool.node.process_control import partition_states
 from hsm_pool.node.process_control.process_facts import local_supervisor, supervisor_process_id
 from hsm_pool.node.provisioning import ports
@@ -29,22 +30,14 @@ from hsm_pool.status import firmware, process_failures
 from hsm_pool.tools.harness.interruption import defer_signals
 
 if TYPE_CHECKING:
+    from hsm_pool.cli.pool.up.start_readiness import Started
     from hsm_pool.client.connection import Connection
-    from mhsm.enclave.v1.enclave_pb2 import PartitionState
 
 _POLL_SECONDS = 0.1
 _EARLY_POLL_SECONDS = 0.025
 _EARLY_SECONDS = 5.0
-"""How long readiness is polled at the short interval, _EARLY_POLL_SECONDS.
-
-A start that takes longer indicates a busy machine or a problem, so polling then slows down.
-"""
 PORT_SECONDS = 5.0
 """How long to wait for another process to release a port."""
-_FAULT_SECONDS = 10.0
-"""How long this machine's partition may listen but be unreachable before a background start fails."""
-_MEMBER_SECONDS = 10.0
-"""How long this machine's etcd member may still wait for its peers once the partition is ready."""
 _OWN_DIRECTORY = "use the data directory that was created for this machine"
 _WAIT_LONGER = "to wait longer, set MHSM_START_TIMEOUT to a number of seconds"
 _LOCK_SECONDS = 20.0
@@ -92,22 +85,16 @@ class PoolStart:
         self._delay_controller = delay_controller
         self._timeout_seconds = timeout_seconds
         self._directory = directory
-        self.on_progress = on_progress
+        self._on_progress = on_progress
         self._process: subprocess.Popen[bytes] | None = None
         self._log_size = 0
         self._has_run_before = (directory / "supervisor.log").exists()
-        self.joined = self._is_supervised()
-        self.awaited: list[str] = []
-        """The hosts of a three-machine pool's other machines, if the start waits for one of them."""
-        self.member_waits_for: list[str] = []
-        """The endpoints of the other machines, if this machine's etcd member waits for one of them."""
-        self.warnings: tuple[str, ...] = ()
-        self.serves = False
-        """Whether a partition had a lease when the pool became ready."""
-        self.has_lost_disk = False
-        self.failed_node: int | None = None
-        """The one node that does not start, if any. The pool starts without it."""
-        self.node_failure = ""
+        self._joined = self._is_supervised()
+
+    @property
+    def joined(self) -> bool:
+        """Whether the pool's supervisor is one that another command has started."""
+        return self._joined
 
     def begin(self) -> None:
         """Start the supervisor, which launches the pool's other processes, unless it is already running.
@@ -115,16 +102,16 @@ class PoolStart:
         Raises:
             NotStarted: The disk is full, or a port is taken.
         """
-        if self.joined:
+        if self._joined:
             self._check_not_attached()
             return
         check_disk_space(self._directory, _STORED_POOL_BYTES)
         make_paths_absolute()
-        bytecode.ensure_compiled(self.on_progress)
+        bytecode.ensure_compiled(self._on_progress)
         self._await_ports()
         with defer_signals():  # otherwise an interruption could leave an untracked process
-            self.joined = self._is_supervised()
-            if self.joined:  # another command's supervisor started first and owns the connection file
+            self._joined = self._is_supervised()
+            if self._joined:  # another command's supervisor started first and owns the connection file
                 return
             (self._directory / "connection.json").unlink(missing_ok=True)
             log = os.open(self._directory / "supervisor.log", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
@@ -141,7 +128,7 @@ class PoolStart:
         return self._process.wait()
 
     def _check_not_attached(self) -> None:
-        if self.attached and self.joined:
+        if self.attached and self._joined:
             try:
                 local_supervisor(self._directory)
             except PoolElsewhere as error:
@@ -162,88 +149,53 @@ class PoolStart:
             process.wait()
         return True
 
-    def await_ready(self, *, first_only: bool = False) -> list[PartitionState.ValueType]:
-        """Wait, with a timeout, until every partition on this machine has finished starting.
+    def await_ready(self, *, first_only: bool = False) -> Started:
+        """Wait until :class:`Readiness` finds that the start is over, and return its result.
 
-        A partition has finished starting when it is serving, awaiting activation, locked, drained or
-        quarantined. A partition counts as serving only if it has had a lease. The result is empty if the pool
-        is a region that was stopped on purpose.
-
-        In a three-machine pool, a partition cannot finish starting until a second machine is running. If no
-        other machine responds, the method returns without waiting and lists the other machines in
-        :attr:`awaited`.
-
-        Args:
-            first_only: Wait only for the first partition, and return only its state.
+        With ``first_only``, a new pool's start is over once its first partition awaits activation.
 
         Raises:
             NotStarted: The wait timed out, or more than one node failed to start.
         """
-        from hsm_pool.cli.pool.up.start_readiness import (
-            Readiness,
-        )  # slow: imported while the supervisor starts
-        from hsm_pool.common.network.probes import ConnectionFault
+        from hsm_pool.cli.pool.up.start_probes import Probes  # slow: imported while the supervisor starts
+        from hsm_pool.cli.pool.up.start_readiness import Readiness, Started, Waiting
 
-        began = time.monotonic()
-        faultless_at = began
-        with closing(Readiness(loading_seconds=self._timeout_seconds / 3)) as readiness:
-            while (elapsed := time.monotonic() - began) < self._timeout_seconds:
+        failed_node, failure = None, ""
+        with closing(Probes()) as probes:
+            readiness = Readiness(probes, self._timeout_seconds, was_running=self._joined)
+            for _ in self._polls():
                 self._check_not_attached()
-                waits_for = "the processes are being started"
-                fault = None
+                found: Started | Waiting = Waiting("the processes are being started")
                 if connection := self._connection():
                     if region_files.condition(self._directory) != "running":
-                        return []
-                    progress = readiness.check(
-                        connection,
-                        first_only=first_only and self.failed_node is None,
-                        skipped=self.failed_node,
-                    )
-                    waits_for = progress.waits_for
-                    fault = progress.fault
-                    if (states := progress.states) is not None:
-                        self.awaited = list(progress.awaited_machines)
-                        self.warnings = progress.warnings
-                        self.serves = progress.serves
-                        self.has_lost_disk = progress.has_lost_disk
-                        if self.failed_node is not None and readiness.is_ready(connection, self.failed_node):
-                            self.failed_node = None
-                            self.node_failure = ""
-                            continue
-                        self._await_member(connection, began + self._timeout_seconds)
-                        return states
-                self.on_progress(waits_for)
+                        return Started(("STOPPED",) * PARTITIONS)
+                    if failed_node is not None and readiness.is_settled(connection, failed_node):
+                        failed_node, failure = None, ""
+                    is_early = first_only and failed_node is None
+                    found = readiness.check(connection, first_only=is_early, skipped=failed_node)
+                if isinstance(found, Started):
+                    return replace(found, failed_node=failed_node, node_failure=failure)
+                waiting = found
+                self._on_progress(waiting.reason)
                 self._check_supervisor()
                 self._check_held_faults()
-                self._check_processes()
-                # A name may be registered only after its machine or container has started.
-                if fault in {None, ConnectionFault.LOOKUP_FAILED} or self.attached:
-                    faultless_at = time.monotonic()
-                elif time.monotonic() - faultless_at > _FAULT_SECONDS:
+                failed_node, failure = self._find_failed_node(failed_node) or (failed_node, failure)
+                if waiting.is_futile and not self.attached:
                     break
-                time.sleep(_EARLY_POLL_SECONDS if elapsed < _EARLY_SECONDS else _POLL_SECONDS)
-        if fault:
+        if waiting.fault:
             steps = "check this machine's name, address and data directory\nmhsm help trouble"
-            raise NotStarted(waits_for, steps if self.attached else f"{steps}\nmhsm down", permanent=False)
+            steps += "" if self.attached else "\nmhsm down"
+            raise NotStarted(waiting.reason, steps, permanent=False)
         self._await_lock()
-        raise self._with_way_back(self._timed_out("; ".join([waits_for, *self._network_problems()])))
+        raise self._with_way_back(self._timed_out("; ".join([waiting.reason, *self._network_problems()])))
 
-    def _await_member(self, connection: Connection, start_deadline: float) -> None:
-        """Warn if the etcd member does not start. The partition can serve through the other two members."""
-        from hsm_pool.status import waiting_member  # imports the TLS library
-
-        deadline = min(start_deadline, time.monotonic() + _MEMBER_SECONDS)
-        while endpoints := waiting_member.awaited_endpoints(connection):
-            if self.awaited:  # the output already says that the machine waits
-                break
-            if time.monotonic() >= deadline:
-                self.warnings += (waiting_member.describe(endpoints),)
-                break
-            self.on_progress("the etcd member waits for another machine")
-            time.sleep(_POLL_SECONDS)
-            connection = self._connection() or connection
-            self.has_lost_disk = any(entry.store_disk_lost for entry in connection.partitions)
-        self.member_waits_for = endpoints
+    def _polls(self) -> Iterator[None]:
+        """Yield until the timeout, and once after it. A slow start is polled less often."""
+        began, elapsed = time.monotonic(), 0.0
+        while elapsed < self._timeout_seconds:
+            elapsed = time.monotonic() - began
+            yield
+            time.sleep(_EARLY_POLL_SECONDS if elapsed < _EARLY_SECONDS else _POLL_SECONDS)
 
     def _await_lock(self) -> None:
         """Leave a supervisor running only if it has locked the directory, by which ``mhsm down`` finds it."""
@@ -255,7 +207,7 @@ class PoolStart:
                 self._process.kill()  # it has started nothing yet
                 self._process.wait()
                 raise NotStarted("the supervisor did not start in time, and was stopped", _WAIT_LONGER)
-            self.on_progress("the supervisor is being started")
+            self._on_progress("the supervisor is being started")
 
     def _network_problems(self) -> list[str]:
         """Describe the failed links and etcd members that may keep one machine of three from starting."""
@@ -292,27 +244,28 @@ class PoolStart:
 
     def await_cloud(self) -> None:
         """Wait until the cloud process and the gateway accept connections, or raise NotStarted."""
-        from hsm_pool.cli.pool.up.start_readiness import accepts_connections
+        from hsm_pool.cli.pool.up.start_probes import Probes
 
-        deadline = time.monotonic() + self._timeout_seconds
-        while connection := self._connection():
+        for _ in self._polls():
+            if not (connection := self._connection()):
+                return
             urls = {}
             if connection.token_issuer and "cloud_process" in connection.failures:
                 urls["cloud_process"] = connection.token_issuer.get("local_url", connection.issuer_urls[0])
             if connection.gateway:
                 urls["gateway"] = connection.gateway.proxy_url
-            silent = next((name for name, url in urls.items() if not accepts_connections(url)), None)
-            if silent is None:
+            silent = next(
+                (name for name, url in urls.items() if not Probes.listens(url, must_accept=True)), ""
+            )
+            if not silent:
                 return
             if why := process_failures.cloud_failures(connection).get(silent):
                 raise NotStarted(why, "mhsm status", permanent=False)
             self._check_held_faults()
             waits_for = f"the {silent.replace('_', ' ')} does not respond"
-            if time.monotonic() > deadline:
-                raise self._timed_out(waits_for)
-            self.on_progress(waits_for)
+            self._on_progress(waits_for)
             self._check_supervisor()
-            time.sleep(_EARLY_POLL_SECONDS)
+        raise self._timed_out(waits_for)
 
     @contextmanager
     def starting_controller(self) -> Iterator[None]:
@@ -354,11 +307,11 @@ class PoolStart:
                 )
                 cloud = cloud_settings.load(self._directory)
                 if taken.port == cloud.grpc_port:
-                    next_steps = "free the port, or choose another: mhsm up --grpc-port PORT"
+                    next_steps = "free the port, or choose another\nmhsm up --grpc-port PORT"
                 elif taken.port == cloud.proxy_port:
-                    next_steps = "free the port, or move the gateway: mhsm up --proxy-port PORT"
+                    next_steps = "free the port, or move the gateway\nmhsm up --proxy-port PORT"
                 raise NotStarted(why, next_steps)
-            self.on_progress(f"waiting for port {taken.endpoint}")
+            self._on_progress(f"waiting for port {taken.endpoint}")
             time.sleep(_POLL_SECONDS)
         if any(listened_on(endpoint) != endpoint for endpoint in endpoints):  # any machine can bind a name
             from hsm_pool.status.reachability import find_running_copy
@@ -370,13 +323,13 @@ class PoolStart:
         return supervisor_process_id(self._directory) is not None
 
     def _check_supervisor(self) -> None:
-        if self.joined and not self._is_supervised():
-            self.joined = False  # it was shutting down when this command started
+        if self._joined and not self._is_supervised():
+            self._joined = False  # it was shutting down when this command started
             self.begin()
         # A concurrent command may have started another supervisor first.
         if self._process and self._process.poll() is not None:
             if self._is_supervised():
-                self._process, self.joined = None, True
+                self._process, self._joined = None, True
                 return
             log = self._directory / "supervisor.log"
             why = process_failures.last_error(log, self._log_size) or "no reason was logged"
@@ -384,7 +337,7 @@ class PoolStart:
 
     def _check_held_faults(self) -> None:
         """Do not wait for a running pool that is kept from becoming ready."""
-        if not self.joined or self._connection() is None:
+        if not self._joined or self._connection() is None:
             return
         for hold in held_faults.read(self._directory):
             if not hold.survives_restart:
@@ -397,16 +350,17 @@ class PoolStart:
         except NoConnection:
             return None
 
-    def _check_processes(self) -> None:
+    def _find_failed_node(self, known: int | None) -> tuple[int, str] | None:
+        """Return a node other than ``known`` that keeps exiting, and why. Raise if the pool needs it."""
         connection = self._connection()
         if connection is None:
-            return
+            return None
         lost = start_failures.explain_lost_pool(connection)
         if lost:
             raise NotStarted(lost, f"{start_failures.RECOVER}\nmhsm down", permanent=False)
         failed = process_failures.failed_nodes(connection)
-        if not failed or failed == [self.failed_node]:
-            return
+        if not failed or failed == [known]:
+            return None
         why = process_failures.process_failure(connection) or ""
         check_disk_space(self._directory, _MEBIBYTE)  # a full disk would be the cause of any logged error
         if not all(entry.is_here for entry in connection.partitions):
@@ -415,8 +369,7 @@ class PoolStart:
             raise NotStarted(why, hint or "mhsm status", permanent=False)
         if len(failed) > 1:
             raise self._with_way_back(NotStarted(why, start_failures.hardening_hint(connection, why)))
-        self.failed_node = failed[0]
-        self.node_failure = why
+        return failed[0], why
 
 
 def check_disk_space(directory: Path, needed_bytes: int) -> None:

@@ -22,7 +22,7 @@ def explain_port_in_use(port: TakenPort, *, is_rest_port: bool = False) -> tuple
             owner = f"the pool in {port.data_directory}"
         return (
             f"the pool's REST port {port.endpoint} is taken by {owner}",
-            "free the port and run mhsm up again, or change the pool's URL: mhsm up --port PORT",
+            "free the port and run mhsm up again, or change the pool's URL\nmhsm up --port PORT",
         )
     if port.data_directory:
         text = f"port {port.endpoint} is taken by the pool in {port.data_directory}"
@@ -32,7 +32,7 @@ def explain_port_in_use(port: TakenPort, *, is_rest_port: bool = False) -> tuple
     if port.process_id is None:
         return (
             f"port {port.endpoint} is taken by another process",
-            f"to find the process: ss -ltnp 'sport = :{port.port}'",
+            "to find the process: " + command("ss -ltnp sport = {}", f":{port.port}"),
         )
     return (
         f"port {port.endpoint} is taken by process {port.process_id} ({port.command})",
@@ -51,8 +51,8 @@ def hardening_hint(connection: Connection, failure: str) -> str:
         return ""
     return (
         f"the hardening measure {' or '.join(measures)} may deny access to a file (mhsm help hardening)\n"
-        f"to start without {measures[0]}: mhsm up --disable-hardening "
-        + ",".join([*connection.disabled_hardening, measures[0]])
+        f"to start without {measures[0]}:\n"
+        + command("mhsm up --disable-hardening {}", ",".join([*connection.disabled_hardening, measures[0]]))
     )
 
 

@@ -5,7 +5,6 @@ The checks exit on an error, and write nothing. Only :func:`applied` changes the
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -14,13 +13,14 @@ from pathlib import Path
 from typing import Any
 
 from hsm_pool.cli.common.exit_codes import INTERRUPTED, Failure, fail
-from hsm_pool.cli.common.terminal import warn
+from hsm_pool.cli.common.terminal import echo, warn
 from hsm_pool.cli.pool import cloud_options
 from hsm_pool.cli.pool.up import chosen_ports, pool_settings, prerequisites
 from hsm_pool.cli.pool.up.damaged_files import Losses
 from hsm_pool.cli.pool.up.pool_settings import Write
 from hsm_pool.cli.pool.up.settings_snapshot import SettingsSnapshot
 from hsm_pool.cli.pool.up.up_options import PaymentOptions, PoolOptions
+from hsm_pool.client import command_lines
 from hsm_pool.common import effects
 from hsm_pool.data_directory import cloud_settings, node_settings, pool_files
 from hsm_pool.data_directory.purge_protection import is_purge_protection_requested, request_purge_protection
@@ -135,6 +135,7 @@ def _protect_from_purges(directory: Path) -> None:
     """The partitions notice the request before their next purge, so the pool may be running."""
     effects.record_change()
     request_purge_protection(directory)
+    echo("purge protection is now on, and cannot be turned off", err=True)
 
 
 def _check_admission_policy(directory: Path) -> None:
@@ -147,5 +148,5 @@ def _check_admission_policy(directory: Path) -> None:
     try:
         admission_policy.own_policy(file)
     except InvalidField as error:
-        accept = shlex.join(damage.accept_command([file]))
+        accept = command_lines.join(damage.accept_command([file]))
         fail(error.message, f"correct the file, or return to the default policy:\n{accept}")

@@ -1,44 +1,44 @@
-"""Prints the output of ``mhsm up`` after the pool has started."""
+"""Prints the result of ``mhsm up``."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from hsm_pool import __version__
 from hsm_pool.cli.common import inactive_pool
+from hsm_pool.cli.common.exit_codes import UNREACHABLE, Failure, fail
 from hsm_pool.cli.common.output import report
-from hsm_pool.cli.common.suggestions import given_data_directory
-from hsm_pool.cli.common.terminal import warn
-from hsm_pool.cli.pool.up import pool_start
+from hsm_pool.cli.common.terminal import echo, warn
 from hsm_pool.cli.security_domain.ceremony_progress import download_command
+from hsm_pool.client.command_lines import command
 from hsm_pool.client.connection import load_connection
 from hsm_pool.common.network import metrics_address
 from hsm_pool.data_directory import cloud_settings
 from hsm_pool.data_directory.pool_files import node_directory, recovers_disk
-from hsm_pool.limits import PARTITIONS
+from hsm_pool.identity import issuer_key_cache
 from hsm_pool.node.provisioning import ports
-from mhsm.enclave.v1 import enclave_pb2
 
 if TYPE_CHECKING:
-    from mhsm.enclave.v1.enclave_pb2 import PartitionState
+    from hsm_pool.cli.pool.up.start_readiness import Started
 
 _OFFICERS = [Path("officers") / f"officer-{number}.crt" for number in (1, 2, 3)]
 """The certificate files that ``mhsm officers create`` writes if it is run as this module suggests."""
+_EXPECTED_STATES = frozenset({"LOCKED", "PROVISIONED", "STOPPED"})
 UNLOCK = "mhsm security-domain init-recovery --output attempt.json"
 
 
 def report_started(
     directory: Path,
-    states: list[PartitionState.ValueType],
-    start: pool_start.PoolStart,
+    started: Started,
     more_fields: dict[str, Any] | None = None,
     *,
     created: bool,
+    joined: bool,
     as_json: bool,
 ) -> None:
-    names = [enclave_pb2.PartitionState.Name(state).removeprefix("PARTITION_STATE_") for state in states]
-    names = names or ["STOPPED"] * PARTITIONS  # the region is stopped on purpose
+    names = started.states
     connection, file = load_connection(directory), directory / "connection.json"
     here = [entry for entry in connection.partitions if entry.is_here]
     rest = [
@@ -47,27 +47,26 @@ def report_started(
         if entry.rest_endpoint
     ]
     metrics = [_metrics_url(directory, entry.index, entry.metrics_endpoint or "") for entry in here]
-    option = given_data_directory()
     next_steps = {
         "PROVISIONED": "mhsm officers create --output-dir officers\n"
         f"{download_command(_OFFICERS, 2)}\n{inactive_pool.RECOVER}",
         "LOCKED": UNLOCK,
-        "STOPPED": f"the primary region is stopped\nmhsm region status{option}",
-    }.get(names[0], f"mhsm status{option}")
+        "STOPPED": "the primary region is stopped\nmhsm region status",
+    }.get(names[0], "mhsm status")
     awaits_recovery = names[0] == "PROVISIONED" and recovers_disk(directory)
     if awaits_recovery:
         next_steps = inactive_pool.UPLOAD_FOR_DISK
-    if names[0] == "PROVISIONED" and start.joined:
+    if names[0] == "PROVISIONED" and joined:
         next_steps = inactive_pool.next_steps(next_steps)
     if connection.rest and "SERVING" in names and created:
-        next_steps += f"\nmhsm run{option} -- COMMAND\nmhsm env{option}"
-        next_steps += " --proxy" if connection.gateway else ""
+        next_steps += "\nmhsm run -- COMMAND\n" + command("mhsm env --proxy {}", bool(connection.gateway))
     one_of_three = len(here) < len(connection.partitions)
     if one_of_three:
-        next_steps = _machine_hints("RECOVERY" if awaits_recovery else names[0], start.awaited)
-        if start.member_waits_for and not start.awaited:
+        next_steps = _machine_hints("RECOVERY" if awaits_recovery else names[0], started.awaited_machines)
+        if started.member_waits_for and not started.awaited_machines:
             next_steps = f"do not stop another machine until the failure tolerance is 1\n{next_steps}"
     what = f"partition {here[0].index}" if one_of_three else "the pool"
+    states = ", ".join(names).lower().replace("_", " ")
     gateway, cloud = connection.gateway, cloud_settings.load(directory)
     port = ports.rest_port(directory)  # None unless the partitions share one
     url = (
@@ -79,15 +78,17 @@ def report_started(
     from_outside = f"HTTPS_PROXY={proxy} https_proxy={proxy} NO_PROXY={host} no_proxy={host}"
     grpc_endpoint = f"{cloud.second_address or cloud_settings.LOOPBACK}:{cloud.grpc_port}"
     if "QUARANTINED" in names:  # it needs a repair rather than an upgrade
-        next_steps = f"{_quarantine_steps(directory)}\nmhsm status{option}"
+        next_steps = f"{_quarantine_steps(directory)}\nmhsm status"
     else:
         _warn_about_other_firmware(directory)
-    for warning in start.warnings:
+    if (keys := issuer_key_cache.status(directory)) and (keys["error"] or not keys["fetched_at"]):
+        echo(issuer_key_cache.describe(keys), err=True)
+    for warning in started.warnings:
         warn(warning)
     report(
         {
             "made": created,
-            "already_running": start.joined,
+            "already_running": joined,
             "data_directory": str(directory),
             "connection_file": str(file),
             "states": names,
@@ -98,12 +99,12 @@ def report_started(
             **({"grpc_endpoint": grpc_endpoint} if cloud.grpc_port else {}),
             **({"hsm_url": gateway.hsm_url, "proxy_url": gateway.proxy_url} if gateway else {}),
             **({"payment_endpoint": connection.payment.endpoint} if connection.payment else {}),
-            **({"awaited_machines": start.awaited} if one_of_three else {}),
-            **({"store_member_waits_for": start.member_waits_for} if one_of_three else {}),
+            **({"awaited_machines": started.awaited_machines} if one_of_three else {}),
+            **({"store_member_waits_for": started.member_waits_for} if one_of_three else {}),
         },
         as_json=as_json,
         text=[
-            f"{what} {'was running already' if start.joined else 'runs'}: {', '.join(names).lower()}",
+            f"{what} {'was running already' if joined else 'runs'}: {states}",
             f"connection file: {file}",
             *([f"URL: {url}"] if url else []),
             f"gRPC with a client certificate: {' '.join(entry.endpoint for entry in here)}",
@@ -119,6 +120,41 @@ def report_started(
         ],
         next_steps=next_steps,
     )
+
+
+def report_outage(directory: Path, started: Started, *, attached: bool) -> None:
+    """Exit if no partition can serve. A background pool keeps running, so that it can be examined."""
+    is_permanent = False
+    if started.has_lost_disk:
+        why = "this machine's node is running, but its store member's data is lost, outdated or foreign"
+        hint = "once the other two machines run, the status shows how this one is repaired"
+        failure = Failure(why, f"{hint}\nmhsm status", UNREACHABLE)
+    elif started.serves or started.awaited_machines or set(started.states) <= _EXPECTED_STATES:
+        return
+    else:
+        from hsm_pool.cli.pool import advice  # both are slow to import, and rarely needed
+        from hsm_pool.status.inspection import inspect_as_observer
+
+        connection = load_connection(directory)
+        found = inspect_as_observer(connection)
+        if found.outage is None:
+            return
+        is_permanent = found.outage.permanent
+        failure = Failure(found.outage.message, "", UNREACHABLE, reason="NO_PARTITION_CAN_SERVE")
+        # The constructor would add this data directory to the commands for other machines too.
+        failure.next_steps = advice.next_steps(connection, found)
+        failure.details = tuple(advice.messages(found))
+    if is_permanent or not attached:
+        raise failure
+    failure.show()  # an error would stop the pool, which a repair needs
+
+
+def report_undone(why: str, next_steps: str, *, attached: bool) -> None:
+    """Exit if ``why`` names a part of the start that was not done. The rest of the pool keeps running."""
+    if why and attached:  # an error would stop a foreground pool, such as the container's
+        warn(why)
+    elif why:
+        fail(why, next_steps, UNREACHABLE)
 
 
 def _quarantine_steps(directory: Path) -> str:
@@ -144,7 +180,7 @@ def _warn_about_other_firmware(directory: Path) -> None:
             )
 
 
-def _machine_hints(state: str, awaited: list[str]) -> str:
+def _machine_hints(state: str, awaited: Sequence[str]) -> str:
     if awaited:
         # Not "or": a machine that is off may have lost its disk, and then cannot complete a quorum.
         return f"it waits for another machine: mhsm up on {' and '.join(awaited)}"
