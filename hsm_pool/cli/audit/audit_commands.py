@@ -26,7 +26,7 @@ from hsm_pool.cli.audit.audit_files import (
     root_file,
 )
 from hsm_pool.cli.audit.audit_proof_commands import prove, verify_proof
-from hsm_pool.cli.audit.gaps import Gaps, partition_options
+from hsm_pool.cli.audit.gaps import Gaps
 from hsm_pool.cli.audit.stopped_logs import StoppedLogs
 from hsm_pool.cli.common import trust_roots
 from hsm_pool.cli.common.exit_codes import UNREACHABLE, VERIFICATION, fail
@@ -40,11 +40,12 @@ from hsm_pool.cli.common.options import (
     partition_option,
 )
 from hsm_pool.cli.common.output import format_count
-from hsm_pool.cli.common.suggestions import command_line_with, quote
+from hsm_pool.cli.common.suggestions import command_line_with
 from hsm_pool.cli.common.terminal import echo, warn
 from hsm_pool.client import audit_calls
 from hsm_pool.client.audit_calls import EXPORT_FILE, ROOT_FILE, partition_directory
 from hsm_pool.client.audit_records import Entry, read_entries
+from hsm_pool.client.command_lines import command, words
 from hsm_pool.client.errors import PoolUnreachable
 from hsm_pool.client.pool import Pool
 from hsm_pool.client.transport.outages import Outages
@@ -123,7 +124,7 @@ def tail(lines: int, follow: bool, chosen: tuple[int, ...], common: CommonOption
                     gaps.report_missing(index, error.message)
                 else:
                     gaps.missing.discard(index)
-    gaps.fail_if_any(command_line_with(partition_options(gaps.read)))
+    gaps.fail_if_any(command_line_with("--partition {}", gaps.read))
 
 
 def _newest_request(pool: Pool, index: int, count: int) -> audit_pb2.QueryRecordsRequest:
@@ -214,7 +215,7 @@ def query(
                 break
             shown += 1
             echo(line)
-    gaps.fail_if_any(command_line_with(partition_options(gaps.read)))
+    gaps.fail_if_any(command_line_with("--partition {}", gaps.read))
     if has_more and limit is None:
         fail(f"more than {_QUERY_RECORDS_MAX:,} records match", "narrow the filters, for example with --from")
     if has_more:
@@ -275,9 +276,10 @@ def export(output: Path, chosen: tuple[int, ...], common: CommonOptions) -> None
         {"output": str(output), "partitions": partitions, "missing_partitions": missing, "bytes": size_bytes},
         text=f"the logs of {format_count(len(partitions), 'partition')} are in {output} "
         f"({size_bytes:,} bytes)",
-        next_steps=f"mhsm audit verify {quote(output)}",
+        next_steps=command("mhsm audit verify {}", output),
     )
-    gaps.fail_if_any(f"keep this export, and next time add {partition_options(partitions)}", definite=False)
+    options = command("--partition {}", list(partitions))
+    gaps.fail_if_any(f"keep this export, and next time add {options}", definite=False)
 
 
 def _export(
@@ -347,9 +349,8 @@ def verify(
     lacks_root = not (root_checked or integrity_only)
     _report(result, known_lost, common, hints, root_checked=root_checked, lacks_root=lacks_root)
     if lacks_root:
-        command = ["mhsm", "audit", "verify", str(directory), *(f"--anchor={path}" for path in anchors)]
-        command += [f"--known-lost={log_id}" for log_id in known_lost]
-        trust_roots.fail_without_root(command, "--owner-root", OWNER_ROOT)
+        again = words("mhsm audit verify {} --anchor {} --known-lost {}", directory, anchors, known_lost)
+        trust_roots.fail_without_root(again, "--owner-root", OWNER_ROOT)
 
 
 def _root_of_pool(data_dir: Path, pool_id: str) -> Path | None:
@@ -418,10 +419,13 @@ def _locate_logs(directory: Path) -> tuple[str, dict[int, Path], Path, list[str]
         if document.get("format") == MACHINE_FORMAT:
             fail(
                 f"{directory} belongs to a pool on three machines, and does not contain all three logs",
-                "verify the running pool instead\nmhsm audit verify --data-dir DIRECTORY\n"
-                "if the pool is lost, export this machine's log, and verify the export\n"
-                f"mhsm audit export --data-dir {quote(directory)} --output EXPORT "
-                f"--partition {quote(document['machine'] or 0)}",
+                command(
+                    "verify the running pool instead\nmhsm audit verify --data-dir DIRECTORY\n"
+                    "if the pool is lost, export this machine's log, and verify the export\n"
+                    "mhsm audit export --data-dir {} --output EXPORT --partition {}",
+                    directory,
+                    document["machine"] or 0,
+                ),
             )
         logs = {index: _audit_directory(directory, index) for index in _PARTITIONS}
         return pool_id, logs, root_file(directory), [], []

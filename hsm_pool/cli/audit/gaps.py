@@ -2,17 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
 from hsm_pool.cli.common.exit_codes import UNREACHABLE, VERIFICATION, Failure
 from hsm_pool.cli.common.terminal import warn
 from hsm_pool.client.transport.outages import Outages
 from hsm_pool.limits import PARTITIONS
-
-
-def partition_options(indexes: Iterable[int]) -> str:
-    return " ".join(f"--partition {index}" for index in indexes)
 
 
 class Gaps:

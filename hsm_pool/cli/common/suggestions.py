@@ -8,7 +8,7 @@ import click
 from click.core import ParameterSource
 
 from hsm_pool.cli.common.terminal import echo, escape
-from hsm_pool.client.command_lines import Placeholder, command, for_pool, join, quote, with_option, words
+from hsm_pool.client.command_lines import Placeholder, command, for_pool, join, with_option, words
 from hsm_pool.errors import (
     CertificateInProgress,
     DeletedKeyNotFound,
@@ -51,13 +51,6 @@ def with_pool_options(next_steps: str) -> str:
     """Add this command's --data-dir, --as and --vault to each suggested command that accepts them."""
     lines = hint_lines(_escape_newlines_of_arguments(next_steps))
     return "\n".join(map(_add_pool_options, lines))
-
-
-def given_data_directory() -> str:
-    context = click.get_current_context(silent=True)
-    if not context or context.get_parameter_source("data_dir") is not ParameterSource.COMMANDLINE:
-        return ""
-    return f" --data-dir {quote(context.params['data_dir'])}"
 
 
 def _escape_newlines_of_arguments(next_steps: str) -> str:

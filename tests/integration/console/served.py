@@ -21,11 +21,14 @@ import uvicorn
 
 from fabric_controller.cli import cli as mhsm_fabric
 from hsm_pool.cli.main import mhsm
-from hsm_pool.console.app import create_app
+from hsm_pool.console.app import SECTIONS, create_app
 from hsm_pool.console.clients import Clients
 from hsm_pool.console.sessions import Sessions
 
 SECONDS = 90
+_NUMBERS = re.compile(r"[0-9a-f-]{32,}|\d+")
+_WITHOUT_LINK = ("restart", "patch", "fail-over", "continue-work", "abandon-work", "fault/remove?id=1")
+_CEREMONIES = ("ceremony/activate", "ceremony/unlock")
 
 
 @contextlib.contextmanager
@@ -162,3 +165,19 @@ class Visitor:
     def text(self, path: str) -> str:
         """Return the text of a page."""
         return text_of(self.get(path))
+
+
+def shown_commands(console: Visitor) -> set[str]:
+    """Follow all links, and return the commands. Of pages that differ only in numbers, one is read."""
+    waiting = [path for section in SECTIONS for path in section.PAGES if "{" not in path]
+    waiting += [f"/actions/{name}" for name in (*_WITHOUT_LINK, *_CEREMONIES)]
+    seen, commands = set(), set()
+    while waiting:
+        path = waiting.pop()
+        if (shape := _NUMBERS.sub("", path)) not in seen and "/download" not in path:
+            seen.add(shape)
+            response = console.get(path)
+            assert response.status_code != 500, path
+            commands.update(each for line in commands_in(response) for each in line.split(" && "))
+            waiting += map(html.unescape, re.findall(r'<a [^>]*href="(/[^"]*)"', response.text))
+    return commands
