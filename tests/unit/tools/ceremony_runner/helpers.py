@@ -72,7 +72,9 @@ def make_administrator(directory: Path, authority: Authority | None = None) -> A
                 "key_file": str(directory / "administrator.key"),
             }
         },
-        "partitions": [asdict(PartitionConnection(index, *[""] * 7, {})) for index in range(3)],
+        "partitions": [
+            asdict(PartitionConnection(index, *["127.0.0.1:9"] * 5, "", "", {})) for index in range(3)
+        ],
         "store": {},
         "fabric_controller": {},
         "supervisor": {"process_id": 0},
