@@ -12,6 +12,7 @@ from click.testing import CliRunner
 from hsm_pool.cli.pool import status_command
 from hsm_pool.client.pool import Pool
 from mhsm.pool.v1 import pool_pb2
+from mhsm.security_domain.v1.security_domain_pb2 import GetCeremonyResponse
 from tests.unit.client.protocol_server import Servers
 
 
@@ -58,7 +59,7 @@ def test_a_serving_partition_without_a_lease_gets_no_further_query(
     def respond(_pool, call, index):
         if call.method != "GetPartitionStatus":
             queries.append((call.method, index))
-            return None
+            return GetCeremonyResponse() if call.method == "GetCeremony" else None
         state = states[index].replace("no lease", "SERVING")
         return pool_pb2.GetPartitionStatusResponse(
             state=f"PARTITION_STATE_{state}", fresh=states[index] == "SERVING"
