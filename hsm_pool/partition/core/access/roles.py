@@ -576,7 +576,8 @@ def same_scope(view: View, scope: str, other: str) -> bool:
         return scope == other
     if scope.startswith(resource_scopes.RESOURCES) or other.startswith(resource_scopes.RESOURCES):
         return comparable(scope) == comparable(other)
-    return object_names.same(view, _key_in(scope), _key_in(other))
+    # The first comparison rejects most pairs quickly. A role change compares every assignment's scope.
+    return scope.lower() == other.lower() and object_names.same(view, _key_in(scope), _key_in(other))
 
 
 def comparable(scope: str) -> str:

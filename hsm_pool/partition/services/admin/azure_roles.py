@@ -19,6 +19,7 @@ from hsm_pool.partition.core.objects import vaults
 from hsm_pool.partition.core.state import State, View
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.serving import Serving
+from hsm_pool.partition.services.admin.assignment_pages import AssignmentPages
 from hsm_pool.partition.services.pipeline import mutations, values
 from hsm_pool.partition.services.pipeline.call import Call, wall_time_ms
 from hsm_pool.partition.services.pipeline.mutations import Request
@@ -34,8 +35,9 @@ Placed = tuple[RoleAssignment, VaultRecord | None]
 
 
 class AzureRoles:
-    def __init__(self, partition: Partition) -> None:
+    def __init__(self, partition: Partition, pages: AssignmentPages) -> None:
         self._partition = partition
+        self._pages = pages
 
     def permissions(self, call: Call) -> list[azure_rbac.Grant]:
         """Return the roles of the caller and its groups that are in effect."""
@@ -98,22 +100,17 @@ class AzureRoles:
         def decide(state: State) -> Page[Placed]:
             active = {vault.name: vault for vault in vaults.all_vaults(state) if not vault.deleted}
             key = resource_scopes.key_of(state, scope)
-            placed: list[Placed] = []
-            for assignment in sorted(role_management.assignments(state), key=role_management.position):
-                vault = active.get(roles.vault_of_scope(assignment.scope))
-                is_root = (
-                    assignment.scope == roles.WHOLE_POOL and assignment.role_definition_id in VAULT_ROLES
-                )
-                exists = vault or is_root or assignment.scope.startswith(resource_scopes.RESOURCES)
-                if (
-                    exists
-                    and role_management.position(assignment) > after
-                    and wanted((assignment, vault), key)
-                ):
-                    if len(placed) == limits.PAGE_SIZE_MAX:
-                        return Page(placed, role_management.position(placed[-1][0]))
-                    placed.append((assignment, vault))
-            return Page(placed, "")
+
+            def placed(assignment: RoleAssignment) -> Placed:
+                return assignment, active.get(roles.vault_of_scope(assignment.scope))
+
+            def is_listed(found: RoleAssignment) -> bool:
+                is_root = found.scope == roles.WHOLE_POOL and found.role_definition_id in VAULT_ROLES
+                exists = placed(found)[1] or is_root or found.scope.startswith(resource_scopes.RESOURCES)
+                return bool(exists) and wanted(placed(found), key)
+
+            page = self._pages.page(state, is_listed, limits.PAGE_SIZE_MAX, after)
+            return Page(list(map(placed, page.items)), page.last)
 
         return self._read(call, decide)
 

@@ -26,6 +26,7 @@ from hsm_pool.partition.runtime.activation import initial_roles
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.serving import Serving
 from hsm_pool.partition.services.admin import azure_roles
+from hsm_pool.partition.services.admin.assignment_pages import AssignmentPages
 from hsm_pool.partition.services.pipeline import mutations, values
 from hsm_pool.partition.services.pipeline.call import Call
 from hsm_pool.partition.services.pipeline.mutations import Request
@@ -33,7 +34,6 @@ from hsm_pool.partition.services.pipeline.pages import Page
 from hsm_pool.partition.store import record_levels
 
 A = TypeVar("A")
-T = TypeVar("T", RoleAssignment, RoleDefinitionRecord)
 
 _ALL_SCOPES = ""
 
@@ -73,7 +73,8 @@ class NewAssignment:
 class Roles:
     def __init__(self, partition: Partition) -> None:
         self._partition = partition
-        self.azure = azure_roles.AzureRoles(partition)
+        self._pages = AssignmentPages()
+        self.azure = azure_roles.AzureRoles(partition, self._pages)
 
     def define(self, call: Call, new: NewDefinition, request: Request[A]) -> A:
         """Create or replace a custom role definition."""
@@ -104,13 +105,17 @@ class Roles:
     def definitions(self, call: Call, size: int, after: str) -> Page[RoleDefinitionRecord]:
         """Return a page of all roles, the built-in ones first."""
         size = values.page_size(size)
+        _check_token(after)
 
         def decide(state: State) -> Page[RoleDefinitionRecord]:
             built_in = [role_management.built_in_record(role) for role in roles.BUILT_IN_ROLES.values()]
             definitions = [*built_in, *role_management.custom_definitions(state)]
             ids = [record.role_definition_id for record in definitions]
-            gap = bisect(ids, after, len(built_in)) if GUID.fullmatch(after) else None
-            return _page(definitions, ids, size, after, gap)
+            # The token of a deleted role still shows where that role was.
+            gap = bisect(ids, after, len(built_in)) if after else 0
+            start = ids.index(after) + 1 if after in ids else gap
+            end = start + size
+            return Page(definitions[start:end], ids[end - 1] if end < len(ids) else "")
 
         replica = self._partition.serving().replica
         return replica.read_all(roles.permitted(call.access(), decide), call.deadline)
@@ -192,18 +197,13 @@ class Roles:
         scope = roles.parse_scope(scope) if scope else _ALL_SCOPES
         size = values.page_size(size)
         principal_id = values.principal_id(principal_id) if principal_id else ""
+        _check_token(after)
 
         def decide(state: State) -> Page[RoleAssignment]:
-            assignments = [
-                assignment
-                for assignment in role_management.assignments(state)
-                if _listed_at(state, assignment.scope, scope)
-                and principal_id in {"", assignment.principal_id}
-            ]
-            assignments.sort(key=lambda assignment: _sort_key(role_management.position(assignment)))
-            positions, last = list(map(role_management.position, assignments)), _sort_key(after)
-            gap = bisect(positions, last, key=_sort_key) if GUID.fullmatch(last[1]) else None
-            return _page(assignments, positions, size, after, gap)
+            def is_listed(found: RoleAssignment) -> bool:
+                return principal_id in {"", found.principal_id} and _listed_at(state, found.scope, scope)
+
+            return self._pages.page(state, is_listed, size, after)
 
         access = call.access(scope or roles.WHOLE_POOL)
         replica = self._partition.serving().replica
@@ -255,23 +255,7 @@ def _listed_at(state: State, assigned: str, listed: str) -> bool:
     return listed == _ALL_SCOPES or role_management.applies_to_same_objects(state, assigned, listed)
 
 
-def _sort_key(position: str) -> tuple[str, str]:
-    """Return the scope and name in an assignment's page token. All resource ids count as one scope."""
-    scope, _, name = position.rpartition(" ")
-    return scope or resource_scopes.RESOURCES, name
-
-
-def _page(found: list[T], positions: list[str], size: int, after: str, gap: int | None) -> Page[T]:
-    """Return the next page of up to ``size`` items from ``found``.
-
-    ``positions`` holds a page token for each item. The page starts after the item whose token is ``after``,
-    or at the first item if ``after`` is empty. If that item was deleted, the page starts at index ``gap``,
-    which is None if the token does not show where the item was.
-    """
-    start: int | None = 0
-    if after:
-        start = positions.index(after) + 1 if after in positions else gap
-    if start is None:
+def _check_token(after: str) -> None:
+    """Raise InvalidField unless a page token is empty, or ends with the GUID of a role or an assignment."""
+    if after and not GUID.fullmatch(after.rpartition(" ")[2]):
         raise InvalidField("the page token is not valid", field="page_token")
-    end = start + size
-    return Page(found[start:end], positions[end - 1] if end < len(found) else "")
