@@ -23,6 +23,7 @@ from hsm_pool.partition.core.model import (
     FAULTS,
     POOL,
     REGION,
+    ObjectRecord,
     PrincipalRecord,
     Record,
     RecordName,
@@ -53,7 +54,6 @@ NEW_ID: Final = "new-id"
 
 The first rejects the writes of earlier Resource Manager requests, which the other steps could miss.
 """
-_SCAN_OBJECTS: Final = 1_000
 
 
 def first_parts(seeded: Sequence[RecordName]) -> list[RecordName]:
@@ -73,22 +73,29 @@ def other_parts(state: State, seeded: Sequence[RecordName], command: ResetParts)
     order. Vaults come after objects so that a vault is already empty if the reset has to delete it.
     """
     access = [name_of(record) for record in state.access_records()]
-    names = dict.fromkeys(
-        _name_part(ObjectId.parse(part[1])) for part in seeded if part[0] == baseline.OBJECT
-    )
-    yield from names
-    after = None
-    while object_ids := state.object_ids_after(after, _SCAN_OBJECTS):
-        for part in map(_name_part, object_ids):
-            if part not in names:
-                names[part] = None
-                yield part
-        after = object_ids[-1]
+    yield from dict.fromkeys(map(_name_part, _changed_objects(state, seeded)))
     initial = [principal_name(assignment.principal_id) for assignment in command.initial]
     yield from (part for part in dict.fromkeys((*initial, *seeded, *access)) if part[0] == "principal")
     yield from (part for part in dict.fromkeys((*seeded, *access)) if part[0] == "role-definition")
     yield from (part for part in access if part[0] == "vault" and not baseline.saved(state, part))
     yield from (EXTERNAL_KEY_MANAGER, EXTERNAL_ENDPOINTS)
+
+
+def _changed_objects(state: State, seeded: Sequence[RecordName]) -> Iterator[ObjectId]:
+    """Yield the saved objects that differ from the baseline, and then the stored objects that do.
+
+    A test usually changes few objects, and this comparison is much quicker than a step for each object.
+    """
+    unchanged: set[ObjectId] = set()
+    for part in seeded:
+        if part[0] != baseline.OBJECT:
+            continue
+        records = baseline.saved(state, part)
+        if all(state.get(name_of(record)) == record for record in records):
+            unchanged.update(record.object_id for record in records if isinstance(record, ObjectRecord))
+        else:
+            yield ObjectId.parse(part[1])
+    yield from (found for found in state.object_ids(state.object_count()) if found not in unchanged)
 
 
 def apply(command: ResetParts, view: View) -> Changes:
