@@ -13,8 +13,11 @@ import shlex
 from collections.abc import Iterable
 from typing import Final
 
-_PLACEHOLDER: Final = re.compile(r"(?<![^/])(?!RSA-)[A-Z][A-Z_-]{3,}[0-9]*(?![^/.])")
-"""Four or more capitals, except RSA's algorithms. It can be part of a path: client/NAME, OFFICER.key."""
+PLACEHOLDER: Final = re.compile(r"(?<![^/])(?!RSA-|(?:KILL|STOP|CONT)$)[A-Z][A-Z_-]{3,}[0-9]*(?![^/.])")
+"""Four or more capitals, except algorithms and signals. It can be part of a path: client/NAME, OFFICER.key.
+
+The console's JavaScript compiles this pattern too.
+"""
 _SHELL_WORD: Final = re.compile(r"""(?:'[^']*'|"[^"]*"|\S)+""")
 _ESCAPES: Final = {"\n": r"\n", "\t": r"\t", "\\": r"\\", "'": r"\x27"}
 _WITHOUT_DATA_DIRECTORY: Final = re.compile(
@@ -60,7 +63,7 @@ def words(template: str, *values: object) -> tuple[str, ...]:
     result: list[str] = []
     for previous, part in zip(["", *parts], parts, strict=False):
         if part != "{}":
-            result.append(Placeholder(part) if _PLACEHOLDER.search(part) else part)
+            result.append(Placeholder(part) if PLACEHOLDER.search(part) else part)
             continue
         value = remaining.pop(0)
         items = value if isinstance(value, list | tuple) else [value]
@@ -96,7 +99,7 @@ def quote(value: object) -> str:
     if not text.isprintable():
         return "$'" + "".join(map(_escape, text)) + "'"
     quoted = shlex.quote(text)
-    is_ambiguous = quoted == text and _PLACEHOLDER.search(text) and not isinstance(value, Placeholder)
+    is_ambiguous = quoted == text and PLACEHOLDER.search(text) and not isinstance(value, Placeholder)
     return f"'{text}'" if is_ambiguous else quoted
 
 
@@ -111,7 +114,7 @@ def _escape(character: str) -> str:
 def placeholders(line: str) -> list[str]:
     """Return what the user must replace in a command line."""
     bare = (word for word in _SHELL_WORD.findall(line) if not {"'", '"'} & set(word))
-    return [name for word in bare for name in _PLACEHOLDER.findall(word)]
+    return [name for word in bare for name in PLACEHOLDER.findall(word)]
 
 
 def with_option(line: str, option: str, value: object) -> str:

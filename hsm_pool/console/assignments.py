@@ -195,6 +195,6 @@ class Assignments:
     @cached_property
     def _groups(self) -> Mapping[str, str]:
         with suppress(CloudError, PermissionDenied):
-            vaults = self._cloud.resources("providers/Microsoft.KeyVault/vaults", "2023-07-01")
+            vaults = self._cloud.resources("providers/Microsoft.KeyVault/vaults", "2026-02-01")
             return {vault["name"].lower(): ResourceId.parse(vault["id"]).group for vault in vaults}
         return {}

@@ -27,8 +27,11 @@ def neutralize_block(text: str) -> str:
 
 
 def with_symbols(text: str) -> str:
-    """Replace the characters that a textarea cannot hold with their symbols, as console.js does."""
-    return text.replace("\r", "\u240d").replace("\0", "\u2400")
+    """Replace the characters that a textarea cannot hold with their symbols, as console.js does.
+
+    Many fonts lack Unicode's own symbols for control characters.
+    """
+    return text.replace("\r", "←").replace("\0", "◊")
 
 
 def exact(text: str) -> Markup:

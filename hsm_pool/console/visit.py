@@ -66,6 +66,7 @@ _TEMPLATES.filters.update(sentence=_sentence, time=_time, number="{:,}".format, 
 _TEMPLATES.filters.update(
     exact=text.exact, neutralize_block=text.neutralize_block, with_symbols=text.with_symbols
 )
+_TEMPLATES.globals.update(placeholder_pattern=command_lines.PLACEHOLDER.pattern)
 _TEMPLATES.tests["command"] = COMMAND.match
 
 

@@ -112,7 +112,7 @@ def fault_of_line(line: str) -> str:
         return "use command() for its values"
     arguments = shlex.split(line)
     short = [word for word in arguments if re.fullmatch("[A-Z_]+", word) and not placeholders(word)]
-    if {*short} - {"RSA", "NC"}:
+    if {*short} - {"RSA", "NC", "CONT"}:
         return "a placeholder needs four characters"
     command, rest = find(arguments)
     if isinstance(command, click.Group) and rest[:1] == ["{}"]:

@@ -1,6 +1,7 @@
 // Live refresh, dialogs, copy buttons and the theme switch. Pages and forms also work without this script.
 const dialog = document.querySelector("dialog");
 const live = document.getElementById("live");
+const PLACEHOLDER = new RegExp(dialog?.dataset.placeholder);
 
 async function load(url) {
   const response = await fetch(url, { headers: { "X-Console-Fetch": "1" }, signal: AbortSignal.timeout(30000) });
@@ -42,8 +43,6 @@ async function openForm(link) {
   dialog.showModal();
 }
 
-const PLACEHOLDER = /(?<![^/])[A-Z][A-Z_]{3,}[0-9]*(?![^/])/;
-
 // The same as quote in command_lines.py.
 function quote(text) {
   if (/^[\w@%+=:,./-]+$/.test(text) && !PLACEHOLDER.test(text)) return text;
@@ -83,18 +82,18 @@ function insertExactly(event) {
   if (!area.matches?.("[data-secret]")) return;
   const text = (event.clipboardData ?? event.dataTransfer).getData("text/plain");
   const legend = area.nextElementSibling;
-  const [hasControls, symbols] = [/[\r\0]/.test(text), /[␍␀]/];
+  const [hasControls, symbols] = [/[\r\0]/.test(text), /[←◊]/];
   const isAmbiguous = legend.hidden ? hasControls && symbols.test(area.value + text) : symbols.test(text);
   if (!hasControls && !isAmbiguous) return;
   event.preventDefault();
   if (isAmbiguous) {
-    area.setCustomValidity("This field uses ␍ and ␀ as symbols, so it cannot take this text. Use the command below.");
+    area.setCustomValidity("This field uses ← and ◊ as symbols, so it cannot take this text. Use the command below.");
     return area.reportValidity();
   }
   legend.hidden = false;
   area.focus();
   if (event.type === "drop") area.selectionStart = area.selectionEnd;
-  document.execCommand("insertText", false, text.replaceAll("\r", "␍").replaceAll("\0", "␀"));
+  document.execCommand("insertText", false, text.replaceAll("\r", "←").replaceAll("\0", "◊"));
 }
 
 // Unlike Blob.text, FileReader decodes UTF-16 with a byte order mark.
@@ -181,7 +180,7 @@ document.addEventListener("formdata", ({ target, formData }) => {
   const secret = target.querySelector("[data-secret]");
   if (!secret) return;
   // A browser would send every line end as CRLF.
-  const value = secret.nextElementSibling.hidden ? secret.value : secret.value.replaceAll("␍", "\r").replaceAll("␀", "\0");
+  const value = secret.nextElementSibling.hidden ? secret.value : secret.value.replaceAll("←", "\r").replaceAll("◊", "\0");
   formData.delete(secret.name);
   formData.set(`${secret.name}_json`, JSON.stringify(value));
 });

@@ -276,7 +276,7 @@ def _read_vaults(inventory: Inventory, pool: Pool, cloud: CloudClient | None) ->
     groups = {}
     if cloud:
         with _optional(inventory, "the resource groups of vaults"):
-            target = f"{cloud.subscription}/providers/Microsoft.KeyVault/vaults?api-version=2023-07-01"
+            target = f"{cloud.subscription}/providers/Microsoft.KeyVault/vaults?api-version=2026-02-01"
             groups = {
                 item["name"].lower(): ResourceId.parse(item["id"]).group for item in cloud.items(target)
             }

@@ -150,7 +150,7 @@ def paste(page, text: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "value", ["a\r\nb\r\n", "a\nb\n", "\r\n\na\rb\r\r\n", " \ta\u00a0\u2028\ufeff\x1b😀 ", "␍\n␀", "a\0b"]
+    "value", ["a\r\nb\r\n", "a\nb\n", "\r\n\na\rb\r\r\n", " \ta\u00a0\u2028\ufeff\x1b😀 ", "←\n◊", "a\0b"]
 )
 def test_a_pasted_secret_is_stored_exactly_even_after_an_error(page, pool, value):
     page.goto(urljoin(page.url, f"/vaults/{VAULT}/secrets"))
@@ -182,7 +182,7 @@ def test_a_copied_value_is_unchanged_in_a_new_version(page, pool):
     assert (second.secret.name != first.name, second.value) == (True, b"a\r\nb\n")
 
 
-@pytest.mark.parametrize("texts", [("␍", "\r"), ("\r", "␍"), ("\r␀",)])
+@pytest.mark.parametrize("texts", [("←", "\r"), ("\r", "←"), ("\r◊",)])
 def test_a_paste_that_would_be_ambiguous_is_rejected(page, texts):
     page.goto(urljoin(page.url, f"/actions/secret/create?vault={VAULT}"))
     for text in texts:

@@ -100,6 +100,15 @@ def test_the_consoles_reads_of_resource_manager_get_no_fault(console, real, shop
         assert [fault.matched for fault in administrator.list_faults()] == [0]
 
 
+def test_the_consoles_reads_cause_no_finding_or_notice(console, real, shop):
+    with real.client("administrator") as administrator:
+        administrator.clear_compat_findings()
+        for path in ("/resources", "/events", "/vaults/shop-vault/roles", "/access"):
+            assert console.get(path).status_code == 200
+        report = administrator.compat_report()
+    assert [*report.findings, *report.notices] == []
+
+
 def test_a_console_with_another_certificate_reads_nothing(real, shop):
     with served.in_thread(Clients(real.directory, "application")) as link:
         assert Visitor(link).get("/identities").status_code == 403

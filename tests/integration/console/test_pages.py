@@ -833,6 +833,11 @@ def test_a_secret_with_line_ends_is_rejected_without_javascript(console):
     assert (response.status_code, "changes line ends" in text_of(response)) == (400, True)
 
 
+def test_a_signal_is_not_marked_as_a_placeholder(console):
+    form = console.get("/actions/resume?partition=0")
+    assert ("--signal CONT " in commands_in(form)[0], "<var>" in form.text) == (True, False)
+
+
 def test_a_pool_that_starts_shows_how_to_wait(console, pool, monkeypatch):
     monkeypatch.setattr("hsm_pool.console.clients.load_running", Mock(side_effect=PoolStarting("it starts")))
     page = console.get("/keys")
