@@ -117,11 +117,12 @@ class _ObjectStore:
         try:
             with _translate_errors(self._root):
                 listed = self._filesystem.ls(self._root, detail=False)
+                if listed == [self._root]:  # adlfs lists a folder's marker as a file, and hides its content
+                    listed = self._filesystem.find(self._root, maxdepth=1, withdirs=True)
         except FileNotFoundError:
             return set()
-        # A console creates a folder as an empty object, which is listed under the folder's own path.
-        paths = {entry.strip("/") for entry in listed} - {self._root.strip("/")}
-        return {path.rsplit("/", 1)[-1] for path in paths}
+        marker = f"{self._root}/"  # a console creates a folder as an empty object with this name
+        return {entry.rstrip("/").rsplit("/", 1)[-1] for entry in listed if entry != marker}
 
     def read(self, name: str, bytes_max: int) -> bytes:
         path = f"{self._root}/{name}"

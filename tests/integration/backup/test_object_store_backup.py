@@ -230,3 +230,5 @@ def test_a_folder_from_the_console_holds_a_backup(
         process = operator.start(*arguments)
         _, errors = process.communicate(timeout=120)
         assert process.returncode == 0, errors
+    _, errors = operator.start("create", "--output", location).communicate(timeout=120)
+    assert "already holds a complete backup" in errors, "the marker must not hide the backup"

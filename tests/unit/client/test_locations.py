@@ -51,14 +51,23 @@ def test_a_pipe_in_a_backup_is_named_without_blocking(tmp_path: Path) -> None:
         open_location(str(tmp_path)).read("part-00000", 10)
 
 
-@pytest.mark.parametrize("marker", ["bucket/monday/", "bucket/monday"], ids=["s3fs", "adlfs"])
+@pytest.mark.parametrize("driver", ["s3fs", "adlfs"])
 @pytest.mark.parametrize("others", [set(), {"file"}, {"monday/"}])
 def test_only_the_marker_of_the_folder_itself_is_ignored(
-    marker: str, others: set[str], monkeypatch: pytest.MonkeyPatch
+    driver: str, others: set[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    listed = [marker, *(f"bucket/monday/{name}" for name in others)]
+    """The listings are those of the drivers; test_object_store_backup.py uses the drivers themselves."""
+    content = [f"/bucket/monday/{name}" for name in others]
+    listed = ["/bucket/monday/", *content] if driver == "s3fs" else ["/bucket/monday"]
     monkeypatch.setattr(MemoryFileSystem, "ls", lambda *_, **__: listed)
+    monkeypatch.setattr(MemoryFileSystem, "find", lambda *_, **__: content)
     assert open_location("memory://bucket/monday").names() == {name.rstrip("/") for name in others}
+
+
+def test_an_object_is_not_an_empty_location() -> None:
+    parent = f"memory://{uuid.uuid4()}"
+    open_location(parent).write("monday", b"content")
+    assert open_location(f"{parent}/monday").names() == {"monday"}
 
 
 def test_an_object_that_is_not_listed_yet_is_not_overwritten(monkeypatch: pytest.MonkeyPatch) -> None:
