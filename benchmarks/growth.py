@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
 from dataclasses import asdict, dataclass
-from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 from statistics import median
@@ -21,6 +20,7 @@ from benchmarks.bench_pool import BenchmarkPool
 from benchmarks.faults import heal_seconds
 from benchmarks.overload import resident_bytes
 from benchmarks.populate import write_all
+from hsm_pool.common import timestamps
 from hsm_pool.errors import RestoreState
 
 
@@ -97,7 +97,7 @@ def _calls(pool: BenchmarkPool) -> _Figures:
 
 
 def _audit(pool: BenchmarkPool) -> _Figures:
-    since = datetime.now(UTC).isoformat()
+    since = timestamps.now()
     with pool.client() as client:
         client.sign("growth-0", "ES256", _DIGEST)
     yield (

@@ -6,34 +6,31 @@ import re
 import sys
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
-from datetime import datetime
+from datetime import UTC, datetime
 from pathlib import Path
 
 from hsm_pool import limits
+from hsm_pool.common import timestamps
 from hsm_pool.common.audit.audit_record import AuditRecord
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.audit import files
 from hsm_pool.partition.audit.reader import LogReader
 from hsm_pool.partition.audit.summary import RESET, Summary
 
-_TIME = re.compile(r"(\d{4}-\d\d-\d\d)(?:T(\d\d)(?::(\d\d)(?::(\d\d)(?:\.(\d{1,3}))?)?)?Z?)?", re.ASCII)
 _TEXT = re.compile(r"[ -~]{0,200}")
 
 
 def normalize_time(text: str) -> str:
-    """Convert an ISO 8601 day or time in UTC to the format of audit records. Omitted fields are 0.
+    """Convert an ISO 8601 day or time to the format of audit records. Without an offset, it is in UTC.
 
     Raises:
         ValueError: The text is not a valid date or time.
     """
-    match = _TIME.fullmatch(text)
-    if match is None:
-        raise ValueError("the time must be an ISO 8601 date or timestamp in UTC")
-    day, hour, minute, second, fraction = match.groups("")
-    whole = f"{day}T{hour or '00'}:{minute or '00'}:{second or '00'}.{fraction.ljust(3, '0')}Z"
-    if datetime.fromisoformat(whole).hour != int(hour or 0):  # Python 3.14 reads 24:00 as the next day
-        raise ValueError("the hour must be 0 to 23")
-    return whole
+    moment = datetime.fromisoformat(text)
+    try:
+        return timestamps.from_datetime(moment.replace(tzinfo=moment.tzinfo or UTC), "milliseconds")
+    except OverflowError:
+        raise ValueError("the time must be in the years 1 to 9999") from None
 
 
 def _parse_time(text: str, field: str) -> str:

@@ -368,7 +368,7 @@ def test_key_filter_matches_the_whole_name() -> None:
 
 
 @pytest.mark.parametrize(
-    "text", ["05", "05Z", "05:00Z", "05:00:00", "05:00:00Z", "05:00:00.0Z", "05:00:00.000"]
+    "text", ["05", "05Z", "05:00Z", "05:00:00", "05:00:00.0Z", "05:00:00.000123+00:00", "06:30:00+01:30"]
 )
 def test_time_filter_treats_all_formats_alike(text: str) -> None:
     """The start is inclusive and the end exclusive, to the millisecond."""
@@ -380,7 +380,8 @@ def test_time_filter_treats_all_formats_alike(text: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "text", ["", "2026", "2026-13-01", "2026-11-26T24Z", "2026-11-26T05:60", "2026-11-2\u0666", "2026-11-26T"]
+    "text",
+    ["", "2026", "2026-13-01", "0001-01-01T00+01", "2026-11-26T05:60", "2026-11-2\u0666", "2026-11-26T"],
 )
 def test_invalid_time_is_rejected(text: str) -> None:
     with pytest.raises(ValueError):
