@@ -218,6 +218,7 @@ def _check_in_pool(
     restore = command("mhsm backup restore --accept-exceptions {} --from {}", accept_exceptions, location)
     if counts.keys_replaced:
         restore = command("mhsm backup restore-key NAME --from {}", location)
+    may_restore = common.client == "administrator"  # the role that takes backups can only check them
     condition = " once the exceptions are corrected or accepted" if is_weaker else ""
     common.report(
         {
@@ -231,7 +232,7 @@ def _check_in_pool(
         },
         text=f"{format_count(counts.keys, 'object')} can be restored{condition}; "
         f"a full restore destroys the {counts.keys_replaced} here; {_taken(manifest)}",
-        next_steps="" if is_weaker or is_superseded else restore,
+        next_steps=restore if may_restore and not (is_weaker or is_superseded) else "",
     )
     if domain_file and is_superseded:
         recovery_check.fail_as_superseded(domain_file)

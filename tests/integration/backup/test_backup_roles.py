@@ -32,7 +32,8 @@ def test_both_backup_roles_can_check_and_only_one_can_restore(run, tmp_path):
     run("backup", "create", "--as", "backup", "--output", tmp_path / "backup")
     source = ("--from", tmp_path / "backup")
     for name in ("backup", "restore"):
-        run("backup", "check", "--as", name, *source)
+        checked = run("backup", "check", "--as", name, *source)
+        assert "--as backup" not in checked.stderr, "the role cannot run a suggested restore"
         found = run("audit", "query", "--json", "--operation", "CheckRestore", "--caller", f"client/{name}")
         records = map(json.loads, found.stdout.splitlines())
         actions = {action for record in records for action in record["properties"]["checkedActions"]}
