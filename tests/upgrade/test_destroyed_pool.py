@@ -54,6 +54,8 @@ def test_up_and_status_fail_and_the_guide_recovers_the_keys(program_of, tmp_path
     assert "firmware version 2" in error["message"]
 
     page = (ROOT / "docs/guides/operating/recovery.md").read_text()
+    if attended:  # the guide says to give the lost pool's options to the new one
+        page = page.replace("\nmhsm up ", "\nmhsm up --attended ")
     variables = os.environ | {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
     tutorials.follow(tutorials.section(page, "From a backup"), [], variables, tmp_path)
     with pool.client() as client:
