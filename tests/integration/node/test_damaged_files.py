@@ -110,7 +110,7 @@ def test_reissued_files(stopped):
         (0, "partition/incarnation", "missing", "partition 0: "),
         (1, "partition/incarnation", "empty", "nodes/1/partition/incarnation is empty"),
         (2, "partition/head", "missing", "the state file of this partition is missing"),
-        (0, "store/member/wal/*.wal", "empty", "the disk of its store member is lost"),
+        (0, "store/member/wal/*.wal", "empty", "the data of its store member is lost"),
         (2, "store/member/snap/db", "truncated", "nodes/2/store"),
     ],
 )
