@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import signal
+import subprocess
+import sys
 import threading
 import time
 from collections.abc import Callable
@@ -25,7 +27,6 @@ from hsm_pool.errors import (
 )
 from mhsm.backup.v1 import backup_pb2
 from mhsm.keys.v1 import keys_pb2
-from tests.support.interrupted_command import start_module
 from tests.support.running_pool import RunningPool, TestOfficer, mhsm, until
 
 pytestmark = [
@@ -408,41 +409,39 @@ def test_a_backup_does_not_resume_with_a_part_of_another_snapshot(
         assert backups.take(administrator, location, quiet).keys == 8
 
 
+INTERRUPTED_WHILE_STAGING = """
+import signal
+from hsm_pool.cli.main import main
+from hsm_pool.client.builders import backup_calls
+
+signal.signal(signal.SIGINT, signal.default_int_handler)
+backup_calls.stage_restore_part = lambda *_, **__: signal.raise_signal(signal.SIGINT)
+main()
+"""
+
+
 def interrupt_a_restore(location: Path, at: tuple[str, str]) -> None:
     """Interrupt a restore; check that each command reports it, and the remedy."""
-    part = location / "part-00000"
-    part.rename(location.parent / "part")
-    os.mkfifo(part)  # the command blocks on it forever
-    command = start_module("hsm_pool.cli", "backup", "restore", "--yes", "--from", str(location), *at)
-
-    def reads() -> int | None:
-        try:
-            return os.open(part, os.O_WRONLY | os.O_NONBLOCK)
-        except OSError:
-            return None
-
-    # The command first reads this part for its review. A new pipe tells that read from the next one.
-    writer = until(reads, 120, "the command reviews the backup")
-    part.unlink()
-    os.mkfifo(part)
-    os.close(writer)
-    writer = until(reads, 120, "the command stages the part")
-    command.send_signal(signal.SIGINT)
-    _, stderr = command.communicate(timeout=120)
-    os.close(writer)
+    arguments = ("backup", "restore", "--yes", "--from", str(location), *at)
+    command = subprocess.run(
+        [sys.executable, "-c", INTERRUPTED_WHILE_STAGING, *arguments],
+        capture_output=True,
+        text=True,
+        timeout=120,
+        check=False,
+    )
+    stderr = command.stderr
     assert command.returncode == 130, stderr
     assert "interrupted: a restore is in progress (0 of 1 parts staged): no key can be changed" in stderr
     assert f"next: mhsm backup restore --from {location}" in stderr
     for shown in (
         stderr,
-        mhsm("key", "create", "another", *at, check=False).stderr,
+        mhsm("key", "create", "another", "--type", "EC", *at, check=False).stderr,
         mhsm("status", *at, check=False).stderr,
     ):
         assert "next: mhsm backup cancel" in shown
     assert "a restore is in progress" in mhsm("status", *at, check=False).stdout
     mhsm("backup", "cancel", *at)
-    part.unlink()
-    (location.parent / "part").rename(part)
 
 
 @pytest.mark.full
