@@ -6,12 +6,17 @@ nohup, stays ignored.
 
 from __future__ import annotations
 
+import os
 import signal
+import sys
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
 _SIGNALS = (signal.SIGINT, signal.SIGTERM, *([signal.SIGHUP] if hasattr(signal, "SIGHUP") else []))
+_REPEAT_SECONDS = 0.01
+"""A signal that arrived while the hook still runs would be discarded too."""
 
 
 class _Interrupted(KeyboardInterrupt):
@@ -36,8 +41,21 @@ def interruptible() -> Iterator[None]:
         if len(received) == 1:
             raise _Interrupted
 
-    with _use_handler(interrupt):
-        yield
+    def repeat_if_lost(unraisable: sys.UnraisableHookArgs) -> None:
+        """Send the signal again if it has interrupted a finalizer, whose exception Python discards."""
+        if not isinstance(unraisable.exc_value, _Interrupted):
+            report_unraisable(unraisable)
+            return
+        number = received[0]
+        received.clear()
+        threading.Timer(_REPEAT_SECONDS, os.kill, (os.getpid(), number)).start()
+
+    report_unraisable, sys.unraisablehook = sys.unraisablehook, repeat_if_lost
+    try:
+        with _use_handler(interrupt):
+            yield
+    finally:
+        sys.unraisablehook = report_unraisable
 
 
 @contextmanager

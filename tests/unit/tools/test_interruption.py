@@ -54,7 +54,25 @@ def test_the_first_signal_interrupts_and_further_ones_do_not(name: str, ignored:
     assert completed.returncode == 0
 
 
-def test_an_begin_ceremony_commands_start_explains_how_to_cancel() -> None:
+def test_a_signal_during_a_finalizer_is_not_lost() -> None:
+    program = """
+import signal, time
+from hsm_pool.tools.harness.interruption import interruptible
+class Call:
+    def __del__(self):
+        signal.raise_signal(signal.SIGTERM)
+with interruptible():
+    try:
+        Call()
+        time.sleep(30)
+    except KeyboardInterrupt:
+        print("interrupted")
+"""
+    completed = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
+    assert (completed.stdout, completed.stderr) == ("interrupted\n", "")
+
+
+def test_an_interrupted_start_of_a_ceremony_explains_how_to_cancel() -> None:
     """The partition may have started it, and would reject another one until it expires."""
     with pytest.raises(Failure) as raised, report_interruption(2, "or repeat it"):
         signal.raise_signal(signal.SIGTERM)
