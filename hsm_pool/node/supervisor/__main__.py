@@ -85,6 +85,7 @@ class Supervisor:
                 self._files.update_inventory()
             changed |= self._processes.supervise()
             changed |= self._processes.wait()
+            changed |= connection_file.is_lost(self._pool)
             if changed and connection_file.write(self._pool, self._processes):
                 changed = False
         self._processes.stop()

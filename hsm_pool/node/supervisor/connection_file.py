@@ -7,6 +7,7 @@ import os
 from typing import Any
 
 from hsm_pool.client.connection import CONNECTION_FORMAT
+from hsm_pool.common.files import json_files
 from hsm_pool.common.files.atomic_write import write_atomically
 from hsm_pool.common.process import process_environment
 from hsm_pool.common.settings import ISSUER_TENANT, PAYMENT_HOST, PartitionSettings
@@ -32,6 +33,15 @@ def write(pool: PreparedPool, processes: PoolProcesses) -> bool:
     except OSError:
         return False
     return True
+
+
+def is_lost(pool: PreparedPool) -> bool:
+    """Return whether connection.json is missing or damaged, so that no command can reach the pool."""
+    try:
+        json_files.read(pool.directory / "connection.json")
+    except OSError:
+        return True
+    return False
 
 
 def _content(pool: PreparedPool, processes: PoolProcesses) -> dict[str, Any]:
