@@ -54,8 +54,10 @@ def find(pool: PoolUnderTest, hold: Hold) -> Miss | None:
             is_certain=True,
         )
     since = holds.start_time(hold)
-    if hold.problem or not since:
-        return _not_checked(hold, hold.problem or "an older release began it")
+    if hold.problem:
+        return _not_checked(hold, hold.problem)
+    if not since:
+        return None
     try:
         own, *others = (client_requests.read(region.connection, since) for region in pool.regions())
     except (OSError, NoConnection) as error:

@@ -88,6 +88,10 @@ def test_only_a_partition_that_turned_a_request_away_shows_a_hit():
         assert miss is None or miss.message.endswith("hold it at next-request")
 
 
+def test_a_pause_by_mhsm_kill_is_not_judged():
+    assert find(None, hold("pause-partition")._replace(id="signal-1-partition")) is None
+
+
 def test_a_hold_at_the_next_request_needs_no_log():
     held = hold("kill-partition")._replace(id="a@1")
     waiting = held._replace(nodes=(), parts=(), awaits_request=True)
