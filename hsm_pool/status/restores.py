@@ -21,7 +21,11 @@ def active_restore(pool: Pool, partition: int | None = None) -> backup_pb2.Resto
         state = pool.call(backup_calls.get_restore(), partition)
     except MHSMError:
         return None
-    return None if state is None or state.phase in _FINISHED else state
+    return None if state is None or is_finished(state) else state
+
+
+def is_finished(state: backup_pb2.Restore) -> bool:
+    return state.phase in _FINISHED
 
 
 def phase(state: backup_pb2.Restore) -> str:

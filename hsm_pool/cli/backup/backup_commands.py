@@ -372,7 +372,13 @@ def status(common: CommonOptions) -> None:
     if state is None:
         common.report({"restore": None}, text="there was no restore")
         return
-    _report_restore(state, common, f"restore {state.restore_id}: {restores.phase(state)}")
+    text = f"restore {state.restore_id}: {restores.phase(state)}"
+    if restores.is_finished(state):
+        _report_restore(state, common, text)
+        return
+    next_steps = as_text(restores.steps(state)) if state.phase == backup_pb2.RESTORE_PHASE_STAGING else ""
+    document = {"restore": restores.to_document(state)}
+    common.report(document, text=f"{text}\n{restores.status_line(state)}", next_steps=next_steps)
 
 
 @backup_group.command("cancel", short_help="Cancel a restore that is not committed yet.")

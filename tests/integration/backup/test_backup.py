@@ -438,6 +438,7 @@ def interrupt_a_restore(location: Path, at: tuple[str, str]) -> None:
         stderr,
         mhsm("key", "create", "another", "--type", "EC", *at, check=False).stderr,
         mhsm("status", *at, check=False).stderr,
+        mhsm("backup", "status", *at).stderr,
     ):
         assert "next: mhsm backup cancel" in shown
     assert "a restore is in progress" in mhsm("status", *at, check=False).stdout
