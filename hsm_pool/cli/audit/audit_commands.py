@@ -15,8 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import click
-from rich.console import Console
-from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn
+from rich.progress import BarColumn, DownloadColumn, TextColumn
 
 from hsm_pool.cli.audit import stopped_logs
 from hsm_pool.cli.audit.audit_files import (
@@ -40,6 +39,7 @@ from hsm_pool.cli.common.options import (
     partition_option,
 )
 from hsm_pool.cli.common.output import format_count
+from hsm_pool.cli.common.progress import progress_display
 from hsm_pool.cli.common.suggestions import command_line_with
 from hsm_pool.cli.common.terminal import echo, warn
 from hsm_pool.client import audit_calls
@@ -572,8 +572,7 @@ def full_identity(caller: str, pool_id: str) -> str:
 @contextmanager
 def _progress(what: str, common: CommonOptions) -> Iterator[audit_calls.Progress]:
     columns = (TextColumn("{task.description}"), BarColumn(), DownloadColumn())
-    console = Console(stderr=True, quiet=common.as_json)
-    with Progress(*columns, console=console, transient=True) as shown:
+    with progress_display(*columns, as_json=common.as_json) as shown:
         task = shown.add_task(what, total=None)
 
         def progress(done: int, remaining: int) -> None:

@@ -6,16 +6,19 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from rich.console import Console
-from rich.progress import BarColumn, MofNCompleteColumn, Progress, TaskID, TextColumn
+from rich.progress import BarColumn, MofNCompleteColumn, Progress, ProgressColumn, TaskID, TextColumn
+
+
+def progress_display(*columns: ProgressColumn, as_json: bool) -> Progress:
+    console = Console(stderr=True)
+    return Progress(*columns, console=console, transient=True, disable=as_json or not console.is_terminal)
 
 
 @contextmanager
 def progress_bars(*, as_json: bool) -> Iterator[Callable[[str, int, int], None]]:
     """Yield ``progress(label, done, total)``, which updates a bar. Labels are unescaped: use constants."""
     columns = (TextColumn("{task.description}"), BarColumn(), MofNCompleteColumn())
-    console = Console(stderr=True)
-    hidden = as_json or not console.is_terminal
-    with Progress(*columns, console=console, transient=True, disable=hidden) as shown:
+    with progress_display(*columns, as_json=as_json) as shown:
         tasks: dict[str, TaskID] = {}
 
         def progress(label: str, done: int, total: int) -> None:
