@@ -252,7 +252,7 @@ def test_a_group_s_guid_is_shown_where_its_role_is_suggested(pool: RunningPool, 
     shown = mhsm("token", "--as", "dora", "--group", "cli-signers", "--output", str(file), *at)
     found = re.search("group cli-signers ([0-9a-f-]{36})", shown.stdout)
     assert found
-    assert f'--role "Crypto User" --assignee {found[1]} ' in shown.stderr
+    assert f"--role 'Crypto User' --assignee {found[1]} " in shown.stderr
     mhsm("role", "assignment", "create", "--role", "Crypto User", "--assignee", found[1], *at)
     mhsm("key", "list", "--token-file", str(file), *at)
     for name, options in (("dora", ("--group", "cli-signers")), ("development", ())):

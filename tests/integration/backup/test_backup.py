@@ -27,6 +27,7 @@ from hsm_pool.errors import (
 )
 from mhsm.backup.v1 import backup_pb2
 from mhsm.keys.v1 import keys_pb2
+from tests.support.role_tables import GUIDS
 from tests.support.running_pool import RunningPool, TestOfficer, mhsm, until
 
 pytestmark = [
@@ -101,7 +102,7 @@ def test_a_restore_is_all_or_nothing(filled: RunningPool, tmp_path: Path) -> Non
             lambda: user.create_key("other", **EC),
             lambda: user.update_key("keys/newer", tags={"changed": "yes"}),
             lambda: user.delete_key("keys/newer"),
-            lambda: administrator.create_role_assignment("client/other", "Crypto User"),
+            lambda: administrator.create_role_assignment("client/other", GUIDS["Crypto User"]),
             lambda: administrator.call(backup_calls.start_restore(manifest)),
             lambda: administrator.call(backup_calls.start_backup("a" * 32), 1),
             lambda: administrator.call(backup_calls.commit_restore(state.restore_id)),  # parts are missing

@@ -68,7 +68,7 @@ def alone(tmp_path_factory: pytest.TempPathFactory) -> Callable[..., subprocess.
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTHON")}
     pip = [sys.executable, "-m", "pip", "--disable-pip-version-check", "--quiet"]
     source = directory / "source"
-    for name in ("fabric_controller", "hsm_pool/partition", "proto/gen/mhsm"):
+    for name in ("fabric_controller", "hsm_pool/partition", "hsm_pool/client", "proto/gen/mhsm"):
         ignored = shutil.ignore_patterns("__pycache__")
         shutil.copytree(ROOT / name, source / name, symlinks=True, ignore=ignored)
     shutil.copy(ROOT / "hsm_pool/__init__.py", source / "hsm_pool")  # defines the version
