@@ -51,7 +51,16 @@ def _append(trails: list[AuditTrail], records: int) -> None:
             caller = trail.identity.replace(f"partition/{index}", "client/application")
             signature = Operation("KeySign", caller, "127.0.0.1", index, algorithm="ES256", checked=_CHECKED)
             trail.log.append(*(signature.record() for _ in range(_RECORDS_PER_CHECKPOINT)))
-            trail.step()
+            trail._checkpoint()  # step() would also verify it at both witnesses, which takes much longer
+            note = trail.history.newest
+            assert note
+            for peer in (other for other in trails if other is not trail):
+                trail.history.append_cosignature(
+                    note, peer.signer.cosign(note.checkpoint), peer.signer.public
+                )
+    for trail in trails:  # the witnesses must know the newest checkpoint
+        trail.log.append(Operation("KeySign", trail.identity).record())
+        trail.step()
 
 
 def main(directory: str, records: str) -> None:
