@@ -65,7 +65,8 @@ def measure(
             for pool in pools.values():
                 _fill(pool, size)
             for step, (name, pool) in itertools.product(_STEPS, pools.items()):
-                pool.wait_until_healthy()
+                for each in pools.values():  # a pool that is still loading would slow the other one
+                    each.wait_until_healthy()
                 for figure, value in step(pool):
                     say(f"{figure} ({name}): {value:.2f}")
                     figures.setdefault(figure, {})[name] = round(value, 2)
