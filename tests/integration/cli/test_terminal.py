@@ -140,7 +140,6 @@ REVIEWED = {
     ("env_commands.py", "write_exact"): "exports for eval, never to a terminal",
     ("help_command.py", "click.echo_via_pager"): "the packaged documentation",
     ("progress.py", "Console"): "fixed labels",
-    ("audit_commands.py", "Console"): "a progress bar with a fixed label",
     ("up_command.py", "Console"): "a spinner with escaped text",
     ("status_command.py", "Console"): "a table with escaped cells",
     ("ceremony_commands.py", "Console"): "plans and parameters, which are rejected unless printable",
