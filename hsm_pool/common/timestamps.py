@@ -1,4 +1,4 @@
-"""Formats times as RFC 3339 timestamps in UTC. Those of equal precision sort in chronological order."""
+"""Parses times, and formats them as RFC 3339 in UTC. Timestamps of equal precision sort chronologically."""
 
 from __future__ import annotations
 
@@ -6,6 +6,15 @@ from datetime import UTC, datetime
 from typing import Literal
 
 Precision = Literal["seconds", "milliseconds", "microseconds"]
+
+
+def parse(text: str) -> datetime:
+    """Return an ISO 8601 day or time in UTC, or raise ValueError. Without an offset, the text is in UTC."""
+    moment = datetime.fromisoformat(text)
+    try:
+        return moment.replace(tzinfo=moment.tzinfo or UTC).astimezone(UTC)
+    except OverflowError:
+        raise ValueError("the time must be in the years 1 to 9999") from None
 
 
 def from_datetime(moment: datetime, precision: Precision = "seconds") -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import datetime
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -15,9 +16,9 @@ from hsm_pool.cli.common.lazy import LazyGroup
 from hsm_pool.cli.common.options import EXISTING_FILE, CommonOptions, as_administrator
 from hsm_pool.cli.common.progress import progress_bars
 from hsm_pool.cli.common.terminal import echo
+from hsm_pool.cli.common.time_options import TIME, audit_time
 from hsm_pool.client.connection import Connection
 from hsm_pool.common import effects
-from hsm_pool.partition.audit.query import normalize_time
 from hsm_pool.tools.access_report import formats, sources
 from hsm_pool.tools.access_report.report import (
     FILE_BYTES_MAX,
@@ -76,13 +77,6 @@ class Delivery:
         self.enforce(report, code or 1, "--access-output")
 
 
-def _parse_time(_context: click.Context, _option: click.Parameter, value: str | None) -> str:
-    try:
-        return "" if value is None else normalize_time(value)
-    except ValueError:
-        raise click.BadParameter("must be ISO 8601 in UTC, such as 2026-01-31T12:00:00Z") from None
-
-
 @click.group("access", cls=LazyGroup)
 def access_group() -> None:
     """Find the roles that a program needs."""
@@ -92,11 +86,10 @@ def access_group() -> None:
 @click.option(
     "--from",
     "since",
-    metavar="TIME",
-    callback=_parse_time,
+    type=TIME,
     help="Start at this time (ISO 8601, UTC). By default, start at the last reset.",
 )
-@click.option("--until", metavar="TIME", callback=_parse_time, help="Stop before this time (ISO 8601, UTC).")
+@click.option("--until", type=TIME, help="Stop before this time (ISO 8601, UTC).")
 @click.option(
     "--principal",
     "principals",
@@ -121,8 +114,8 @@ def access_group() -> None:
 @as_administrator
 def report_command(
     common: CommonOptions,
-    since: str,
-    until: str,
+    since: datetime | None,
+    until: datetime | None,
     principals: tuple[str, ...],
     form: str | None,
     exact: bool,
@@ -139,11 +132,11 @@ def report_command(
     form = "json" if common.as_json else form or formats.format_of(output or Path())
     if exact and form == "seed":
         raise click.UsageError("--exact cannot be used for a seed, which has only built-in roles")
-    if until and until <= since:
+    if since and until and until <= since:
         raise click.UsageError("--until must be later than --from")
     delivery = Delivery(output, saved)
     token = common.read_token()
-    selection = sources.Selection(since, until, principals)
+    selection = sources.Selection(audit_time(since), audit_time(until), principals)
     with common.connect_to(common.data_dir) as pool, progress_bars(as_json=common.as_json) as progress:
         report = sources.create(
             pool, selection, partial(progress, _PROGRESS), client=common.client, token=token

@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import asdict, replace
+from datetime import datetime
 from heapq import merge
 from pathlib import Path
 from typing import Any
@@ -42,6 +43,7 @@ from hsm_pool.cli.common.output import format_count
 from hsm_pool.cli.common.progress import progress_display
 from hsm_pool.cli.common.suggestions import command_line_with
 from hsm_pool.cli.common.terminal import echo, warn
+from hsm_pool.cli.common.time_options import TIME, audit_time
 from hsm_pool.client import audit_calls
 from hsm_pool.client.audit_calls import EXPORT_FILE, ROOT_FILE, partition_directory
 from hsm_pool.client.audit_records import Entry, read_entries
@@ -134,10 +136,8 @@ def _newest_request(pool: Pool, index: int, count: int) -> audit_pb2.QueryRecord
 
 
 @audit_group.command("query")
-@click.option(
-    "--from", "from_time", default="", help="Show only records at or after this time (ISO 8601, UTC)."
-)
-@click.option("--until", "until_time", default="", help="Show only records before this time (ISO 8601, UTC).")
+@click.option("--from", "since", type=TIME, help="Show only records at or after this time (ISO 8601, UTC).")
+@click.option("--until", type=TIME, help="Show only records before this time (ISO 8601, UTC).")
 @click.option(
     "--operation", "operation_name", default="", help="Show only records of this operation, such as KeySign."
 )
@@ -175,8 +175,8 @@ def query(
     limit: int | None,
     chosen: tuple[int, ...],
     result_type: str | None,
-    from_time: str,
-    until_time: str,
+    since: datetime | None,
+    until: datetime | None,
     operation_name: str,
     identity: str,
     key_name: str,
@@ -190,7 +190,8 @@ def query(
     it is 6.
     """
     gaps = Gaps(chosen)
-    wanted = Filter(from_time, until_time, operation_name, identity, result_type or "", key_name)
+    period = audit_time(since), audit_time(until)
+    wanted = Filter(*period, operation_name, identity, result_type or "", key_name)
     shown, has_more = 0, False
     with ExitStack() as stack:
         connection = None

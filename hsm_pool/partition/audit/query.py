@@ -6,7 +6,6 @@ import re
 import sys
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime
 from pathlib import Path
 
 from hsm_pool import limits
@@ -26,11 +25,7 @@ def normalize_time(text: str) -> str:
     Raises:
         ValueError: The text is not a valid date or time.
     """
-    moment = datetime.fromisoformat(text)
-    try:
-        return timestamps.from_datetime(moment.replace(tzinfo=moment.tzinfo or UTC), "milliseconds")
-    except OverflowError:
-        raise ValueError("the time must be in the years 1 to 9999") from None
+    return timestamps.from_datetime(timestamps.parse(text), "milliseconds")
 
 
 def _parse_time(text: str, field: str) -> str:
