@@ -120,9 +120,10 @@ class Clients:
                 )
             return self._pools[key]
 
-    def connect_to(self, region: Path) -> Pool:
-        """Return a new client of the other region, which the caller must close."""
-        return Pool.connect(region, self._client or ADMINISTRATOR, token=self.read_token())
+    def connect_to(self, directory: Path) -> Pool:
+        """Return a new client of another region or Managed HSM, which the caller must close."""
+        client, unused_reads = self._client or ADMINISTRATOR, OwnReads()  # no page lists that pool's requests
+        return ConsolePool(load_running(directory), client, unused_reads, "", token=self.read_token())
 
     def for_pool(self, line: str) -> str:
         """Make a command select the pool. The user pastes it into a shell with an unknown environment."""

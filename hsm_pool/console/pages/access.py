@@ -47,7 +47,8 @@ def _create(visit: Visit, principal: str, since: str) -> report.Report:
     clients = visit.clients
     token = clients.read_token()
     client = ADMINISTRATOR if token else clients.principal(ADMINISTRATOR).removeprefix("client/")
-    return sources.create(visit.pool(ADMINISTRATOR, _CALL_SECONDS), selection, client=client, token=token)
+    pool = visit.pool(ADMINISTRATOR, _CALL_SECONDS)
+    return sources.create(pool, selection, client=client, token=token, connect=clients.connect_to)
 
 
 PAGES: Final[dict[str, Page]] = {"/access": _show}

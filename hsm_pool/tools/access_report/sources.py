@@ -53,12 +53,13 @@ def create(
     *,
     client: str = _ADMINISTRATOR,
     token: str | None = None,
+    connect: Callable[[Path], Pool] | None = None,
 ) -> Report:
     """Read the audit logs and the current grants, and return the report.
 
     ``pool`` is a client of the first pool. It uses the certificate named ``client``, or else ``token``, and
-    the other sources are read as the same caller. ``progress`` gets the number of records read, and their
-    total.
+    the other sources are read as the same caller. ``connect`` replaces the default client of the other pools.
+    ``progress`` gets the number of records read, and their total.
 
     Raises:
         InvalidField: A selected principal is unknown.
@@ -90,10 +91,11 @@ def create(
     cloud = _cloud_client(connection, client, token)
     object_ids = _read_names(inventory, connection, cloud)
     usage = Usage(frozenset(_resolve(name, inventory) for name in selection.principals), selection.run_id)
+    connect = connect or partial(Pool.connect, client=client, token=token)
     with ExitStack() as stack:
         for hsm, label, path in _other_pools(connection, first):
             try:
-                other = stack.enter_context(Pool.connect(path, client, token=token))
+                other = stack.enter_context(connect(path))
                 logs.append((hsm, Logs(other, partial(report_gap, label))))
                 pools.setdefault(hsm, other)
             except NotActivated:

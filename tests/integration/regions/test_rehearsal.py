@@ -69,10 +69,14 @@ def test_commands_and_reports_cover_both_regions(extended_pool, tmp_path):
         ("stopped", 0),
         ("serving", 1),
     ]
+    run(extension, "fault add --status 500 --count 1 --operation ListRoleDefinitions")
     with closing(Clients(first)) as clients, served.in_thread(clients) as link:
         visitor = served.Visitor(link)
+        assert "development" in served.text_of(visitor.get("/access"))
         overview = served.text_of(visitor.get("/"))
         assert "1 request" in served.text_of(visitor.get("/compatibility"))
+    assert "0 of 1" in run(extension, "fault list")
+    run(extension, "fault clear")
     assert f"{primary} (primary) Stopped" in overview
     assert "Serving Changes that have not arrived in the other region: 1" in overview
 
