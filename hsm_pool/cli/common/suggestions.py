@@ -127,6 +127,11 @@ def hints_for_error(error: MHSMError, named: str) -> str:
     vault = context.params.get("vault") if context else None
     if isinstance(error, PermissionDenied) and "address" in error.metadata:
         return firewall_hints(vault or Placeholder("NAME"), error.metadata["address"])
+    if isinstance(error, PermissionDenied) and "scope" in error.metadata and not vault:
+        return (
+            "the caller needs a role with that action; the access report shows who was denied\n"
+            "mhsm access report\nmhsm role assignment create --help"
+        )
     if not context or not vault:
         return _key_and_role_hints(error, named)
     if isinstance(error, PermissionDenied | VaultNotFound):

@@ -62,6 +62,14 @@ def test_a_denial_beyond_the_first_page_is_explained(
     assert "a request to vault late was denied" in capsys.readouterr().err
 
 
+def test_the_hint_of_a_denied_request_to_the_managed_hsm_leads_to_the_caller(pool: InProcessPool) -> None:
+    denied = run(pool, "backup status --as application")
+    assert "not authorized" in denied.stderr
+    assert "next: mhsm access report --data-dir" in denied.stderr
+    report = run(pool, "access report --principal client/application").stdout
+    assert "denied restore/status/action" in " ".join(report.split())
+
+
 def test_a_denial_is_explained_by_the_state_of_the_vault(
     pool: InProcessPool, capsys: pytest.CaptureFixture[str]
 ) -> None:
