@@ -128,6 +128,8 @@ def parse(text: str) -> FabricSettings:
         value = json.loads(text, object_pairs_hook=_without_duplicates)
     except SettingsError:
         raise
+    except json.JSONDecodeError as error:
+        raise SettingsError(f"the file is not JSON: line {error.lineno}, column {error.colno}") from None
     except (ValueError, RecursionError):
         raise SettingsError("the file is not JSON") from None
     if other := newer_format_error(value):

@@ -188,6 +188,17 @@ def test_a_file_that_the_pool_requires(stopped):
 
 
 @pytest.mark.full
+def test_damaged_settings_of_a_running_pool_need_a_restart(filled):
+    filled.up()
+    damage(filled.directory / "pool.json", "truncated")
+    rejected = run(filled, "up", check=False).stderr
+    assert "pool.json is damaged: it must be JSON" in rejected
+    assert "hint: restart the pool" in rejected
+    filled.down()
+    assert filled.up()["states"] == ["SERVING"] * 3
+
+
+@pytest.mark.full
 def test_a_lost_region(stopped):
     files = RegionFiles(stopped.directory, "mhsm")
     store_extension(files, state.Extension("uksouth", "first"))

@@ -155,6 +155,13 @@ def test_g8_refused_file(tmp_path: Path, content: bytes) -> None:
         load(path)
 
 
+def test_a_syntax_error_is_located(tmp_path: Path) -> None:
+    path = tmp_path / "fabric.json"
+    path.write_text('{\n "pool_id" 1}')
+    with pytest.raises(SettingsError, match="line 2, column 12"):
+        load(path)
+
+
 JSON = st.recursive(
     st.none() | st.booleans() | st.integers() | st.floats() | st.text(max_size=5),
     lambda inner: st.lists(inner, max_size=3) | st.dictionaries(st.text(max_size=5), inner, max_size=3),
