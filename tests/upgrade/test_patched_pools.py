@@ -100,7 +100,7 @@ def test_a_patched_pool_opens_and_its_key_works(release, released, pool, plain):
 def test_above_the_floor_the_printed_command_signs_the_installed_code(program_of, pool, plain):
     patch_and_stop(program_of(FIRST), pool, "--attended", security_version=2)
     (command,) = re.findall(r"(?m)^next: (.*)", plain("mhsm up", FAILED).stderr)
-    start, patch = re.findall(r"(?m)^next: (.*)", plain(command).stderr)
+    start, patch = re.findall(r"(?m)^next: (.*)", plain(command.replace("DIRECTORY", "keys")).stderr)
     assert "signed as version 2" in plain(start).stderr
     plain("mhsm security-domain init-recovery --output unlock.json")
     for officer in (1, 3):
