@@ -551,7 +551,7 @@ def replace_backup_key(site, _):
 
     def create_generation(steps):
         command = shlex.join(steps[0]["command"])
-        site.use(command.replace(" N ", " 2 ").replace("--officer CERTIFICATE...", _OFFICERS))
+        site.use(command.replace("QUORUM", "2").replace("--officer CERTIFICATE...", _OFFICERS))
         site.use("mhsm security-domain fetch-file --output new.json")
         site.submit_shares("generation.json", 3, "new.json")
 
