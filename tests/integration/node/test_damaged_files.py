@@ -159,7 +159,7 @@ def test_a_syntax_error_in_the_settings_of_one_node(stopped):
     file.write_text(correct.replace('"index"', "index"))
     up = run(stopped, "up", "--payment", check=False)
     assert up.returncode == 5
-    assert f"does not stay up: {file} is invalid: Expecting property name" in up.stderr
+    assert f"does not stay up: {file} is invalid: it must be JSON: Expecting property name" in up.stderr
     assert "correct the error" in up.stderr
     assert_serves_with_its_data_and_restrictions(stopped)
     file.write_text(correct)
