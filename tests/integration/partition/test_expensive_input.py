@@ -100,7 +100,7 @@ def _rest_sender(pool: RunningPool, caller: RestClient, given: RestInput) -> Cal
         chunks = [*(body[at : at + size] for at in range(0, len(body), size)), b""]
         body = b"".join(b"%x\r\n%s\r\n" % (len(chunk), chunk) for chunk in chunks)
         framing = ("Transfer-Encoding", "chunked")
-    headers = [("Host", request.host), framing, *given.headers]
+    headers = [("Host", request.host), ("Content-Type", "application/json"), framing, *given.headers]
     if "Authorization" not in dict(headers):
         headers += caller.authorization.items()
     context = ssl.create_default_context(cafile=pool.connection.client_ca_file)
