@@ -95,7 +95,7 @@ class Owner:
 
     def _restore_file(self, message):
         name = str(self._file).removeprefix(f"{self._pool.operator}/")
-        assert name.partition("/hsm_pool/")[0] in message  # a firmware image is named as a whole
+        assert name.partition("/hsm_pool/")[0] in message, message  # a firmware image is named as a whole
         subprocess.run(["cp", "-a", self._copy, self._file], check=True)
 
     def _begin_new_audit_log(self, finding):
