@@ -63,7 +63,7 @@ def test_status_suggests_replacing_a_lost_disk_and_shows_an_unfinished_replaceme
     pool.await_states(["SERVING", "SERVING", "LOCKED"])
     until(lambda: row_of(pool, LOST)["cause"] == Cause.DISK_IS_EMPTY.name, 30, "the reason is known")
     output = await_output(pool, next_line, f"partition {LOST}: the data of its store member is lost")
-    assert "quorum" not in output
+    assert "quorum" not in output.replace("\nquorum: ", "")  # that line only describes the pool
 
     # Its agent does not start the new one yet: the replacement is half done.
     pool.send_signal(LOST, "node_agent", signal.SIGSTOP)
