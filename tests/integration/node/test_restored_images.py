@@ -47,7 +47,7 @@ def test_the_newest_of_three_images_is_chosen_with_one_command(tmp_path, is_runn
         at = f"--data-dir {machines.directory(other)}"
         machines.run(f"mhsm down {at}")
         rejected = machines.run(f"mhsm up --accept-loss nodes/{other}/store {at}", codes=(1,))
-        assert f"mhsm-fabric replace {other}" in rejected.stderr
+        assert f"a replacement of node {other}" in rejected.stderr
         machines.up(other)
         assert machines.node(other).store_disk_lost
         assert f"mhsm-fabric replace {other} --yes" in machines.follow_remedies()
