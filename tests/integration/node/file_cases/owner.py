@@ -126,5 +126,7 @@ class Owner:
     def _delay_seconds(self, finding):
         if finding.code is Code.PROCESS_FAILING:
             return 2 * _SLOW_SECONDS  # its step says to wait for etcd's comparison, which runs every 30 s
+        if finding.code is Code.REPAIR_BLOCKED and self.followed:
+            return _SLOW_SECONDS  # the agent may not have checked the restored file yet
         is_replacement = finding.steps[0].command[:1] == ("mhsm-fabric",)
         return _SLOW_SECONDS if is_replacement or finding.code in self.followed[-1:] else _STABLE_SECONDS
