@@ -18,6 +18,8 @@ pytestmark = pytest.mark.slow
 SURFACE = str(Path(__file__).with_name("surface.py"))
 REMOVED = {
     "--count of mhsm officers create is None if it is not given, and was 3",
+    "--from of mhsm audit query is None if it is not given, and was ''",
+    "--until of mhsm audit query is None if it is not given, and was ''",
     "--isolate of mhsm chaos is None if it is not given, and was Sentinel.UNSET",
     "--isolate of mhsm run is None if it is not given, and was Sentinel.UNSET",
     "--limit of mhsm audit query is None if it is not given, and was 1000",
