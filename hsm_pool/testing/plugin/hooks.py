@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 from argparse import Namespace
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -27,7 +26,6 @@ if TYPE_CHECKING:
     from hsm_pool.testing.vaults import KeyVault
 
 _RUN: pytest.StashKey[running.Run] = pytest.StashKey()
-_PROXY: pytest.StashKey[running.Proxy] = pytest.StashKey()
 _WORKER_FINDINGS = "mhsm_findings"
 _WORKER_NOTES = "mhsm_notes"
 _POLICY_PRESETS = ("landing-zone", "landing-zone-audit")
@@ -106,8 +104,7 @@ def _set_up(config: pytest.Config, flags: Namespace) -> None:
     allowed_hosts = [*config.getini("mhsm_allow_hosts"), *flags.mhsm_allow_host]
     config.stash[_GUARD] = real_azure.Guard(config, allowed_hosts, is_proxied=run.is_proxied)
     if run.is_proxied:
-        config.stash[_PROXY] = running.Proxy(config, run)
-        config.pluginmanager.register(config.stash[_PROXY])
+        config.pluginmanager.register(running.Proxy(run))
     if _is_configured(config, flags):
         config.stash[_GUARD].start()
 
@@ -155,22 +152,17 @@ def _mhsm_guard(pytestconfig: pytest.Config) -> None:
 
 # The function has another name because importing the module managed_hsm sets that attribute of its package.
 @pytest.fixture(scope="session", name="managed_hsm")
-def _managed_hsm(pytestconfig: pytest.Config, _mhsm_guard: None) -> Iterator[ManagedHSM]:
+def _managed_hsm(pytestconfig: pytest.Config, _mhsm_guard: None) -> ManagedHSM:
     """An activated three-partition pool, shared by the session (one per pytest-xdist worker).
 
     Its environment variables are set for the rest of the session, so ``DefaultAzureCredential()`` and the
     ``mhsm`` command use it too.
     """
-    if _PROXY in pytestconfig.stash:
-        yield pytestconfig.stash[_PROXY].pool
-        return
-    with pytest.MonkeyPatch.context() as patch, ExitStack() as stack:
-        try:
-            pool = stack.enter_context(pytestconfig.stash[_RUN].pool(patch))
-        except RuntimeError as error:
-            # pytest repeats this for every test, and a traceback would bury the remedy.
-            raise pytest.fail.Exception(f"the pool did not start: {error}", pytrace=False) from None
-        yield pool
+    try:
+        return pytestconfig.stash[_RUN].pool
+    except RuntimeError as error:
+        # pytest repeats this for every test, and a traceback would bury the remedy.
+        raise pytest.fail.Exception(f"the pool did not start: {error}", pytrace=False) from None
 
 
 @pytest.fixture

@@ -6,8 +6,8 @@ import _socket
 import os
 import sys
 from argparse import Namespace
-from collections.abc import Generator, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from collections.abc import Generator, Sequence
+from contextlib import ExitStack
 from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, cast
@@ -70,26 +70,35 @@ class Run:
         """Whether the session has the same file system as the tests."""
         return self._launcher is None or self._launcher.is_local
 
-    @contextmanager
-    def pool(self, patch: pytest.MonkeyPatch) -> Iterator[ManagedHSM]:
-        """Run the pool during the block. Raise RuntimeError if it does not start."""
+    @cached_property
+    def pool(self) -> ManagedHSM:
+        """The pool, which runs from its first use until the session finishes.
+
+        Raises:
+            RuntimeError: The pool did not start.
+        """
         session = self.session
         options = self._options()
         if shared := os.environ.pop(_SHARED_POOL, ""):
             options["shared"] = Path(shared)
+        # The variables outlast the pool, so that a request from a late hook fails instead of reaching Azure.
+        patch = self._cleanup.enter_context(pytest.MonkeyPatch.context())
         pool = session.start(**options)
         self._config.pluginmanager.register(self)
-        try:
-            if self._launcher:
-                self._launcher.pool_started(session)
-            use_pool(session, patch)
-            yield pool
-        finally:
-            self._config.pluginmanager.unregister(self)
-            session.stop(self.test, keep_logs=self._has_failed and self.is_local)
-            self.findings += session.findings
-            self.notes += session.notes
-            self.access_reports += session.access_reports
+        self._cleanup.callback(self._stop_pool)  # the session may never start
+        if self._launcher:
+            self._launcher.pool_started(session)
+        use_pool(session, patch)
+        return pool
+
+    def _stop_pool(self) -> None:
+        if not self._config.pluginmanager.is_registered(self):
+            return
+        self._config.pluginmanager.unregister(self)
+        self.session.stop(self.test, keep_logs=self._has_failed and self.is_local)
+        self.findings += self.session.findings
+        self.notes += self.session.notes
+        self.access_reports += self.session.access_reports
 
     def _options(self) -> dict[str, Any]:
         ini = self._config.getini
@@ -130,28 +139,31 @@ class Run:
         """Collect this test's compatibility findings, after its fixtures have removed their faults."""
         self.test = item.nodeid  # the test that started the pool had no setup hook
         yield
-        uses_pool = self.is_proxied or "managed_hsm" in getattr(item, "fixturenames", ())
-        if uses_pool and self._config.pluginmanager.is_registered(self):
+        if self.is_proxied or "managed_hsm" in getattr(item, "fixturenames", ()):
             self.session.collect(self.test)
+
+    @pytest.hookimpl(trylast=True)
+    def pytest_sessionfinish(self, session: pytest.Session) -> None:
+        """Stop the pool after the last teardown has a result, and before its findings are reported."""
+        try:
+            self._stop_pool()
+        except SimulatorError as error:
+            self.notes.append(str(error))
+            session.exitstatus = session.exitstatus or pytest.ExitCode.TESTS_FAILED
 
 
 class Proxy:
-    """A pytest plugin that owns the pool of ``mhsm_proxy``, from before conftest.py is imported.
+    """A pytest plugin that starts the pool of ``mhsm_proxy`` before conftest.py is imported.
 
     Raises:
         pytest.UsageError: The pool did not start, or a seed could not be applied.
     """
 
-    def __init__(self, config: pytest.Config, run: Run) -> None:
+    def __init__(self, run: Run) -> None:
         self._run = run
         self._aiohttp_was_imported = "aiohttp" in sys.modules
-        self._stack = ExitStack()
-        # The variables outlast the pool, so that a request from a late hook fails instead of reaching Azure.
-        patch = pytest.MonkeyPatch()
-        config.add_cleanup(patch.undo)
-        config.add_cleanup(self._stack.close)
         try:
-            self.pool = self._stack.enter_context(run.pool(patch))
+            self._pool = run.pool
         except RuntimeError as error:
             raise pytest.UsageError(f"mhsm_proxy: the pool did not start: {error}") from None
 
@@ -159,23 +171,14 @@ class Proxy:
     def pytest_xdist_setupnodes(self, specs: Sequence[Any]) -> None:
         """Let the first worker use this pool. The controller needs it for conftest.py, but runs no test."""
         if specs and specs[0].popen and self._run.is_local:
-            specs[0].env[_SHARED_POOL] = str(self.pool.directory)
+            specs[0].env[_SHARED_POOL] = str(self._pool.directory)
 
     @pytest.hookimpl(optionalhook=True)
     def pytest_testnodedown(self, node: Any, error: object) -> None:
         """A crashed worker ran no teardown, and its replacement gets the same pool."""
         if error and _SHARED_POOL in node.gateway.spec.env:
-            self.pool.chaos().heal()
+            self._pool.chaos().heal()
             self._run.session.reset("a crashed worker")
-
-    @pytest.hookimpl(trylast=True)
-    def pytest_sessionfinish(self, session: pytest.Session) -> None:
-        """Stop the pool before its last findings are reported."""
-        try:
-            self._stack.close()
-        except SimulatorError as error:
-            self._run.notes.append(str(error))
-            session.exitstatus = session.exitstatus or pytest.ExitCode.TESTS_FAILED
 
     def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter, exitstatus: int) -> None:
         if exitstatus and self._aiohttp_was_imported:

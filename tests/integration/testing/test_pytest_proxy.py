@@ -38,6 +38,16 @@ def test_next(managed_hsm):
     assert managed_hsm.administrator.get_clock().now.ToSeconds() < time.time() + 3600
     assert managed_hsm.administrator.partition_status(1).fresh
 """
+FAILED_TEARDOWN = """
+import pytest
+
+@pytest.fixture
+def application(managed_hsm):
+    yield
+    raise OSError
+
+def test(application): pass
+"""
 ENDLESS_TEST = """
 import os, signal
 
@@ -105,6 +115,17 @@ def test_the_replacement_of_a_crashed_worker_starts_from_the_seeded_state(machin
     ended = machine.run(*PYTEST, "--mhsm-proxy", "--numprocesses=1", code=1)
     assert "1 failed, 1 passed" in ended.stdout
     assert "mhsm: the pool's logs are in" in ended.stdout
+
+
+@pytest.mark.pool
+@pytest.mark.full
+@pytest.mark.parametrize("options", [[], ["--mhsm-proxy"]], ids=str)
+def test_the_logs_are_kept_if_only_the_last_teardown_fails(machine, project, options):
+    (project / "test_app.py").write_text(FAILED_TEARDOWN)
+    ended = machine.run(*PYTEST, *options, code=1)
+    assert "1 passed, 1 error" in ended.stdout
+    assert "mhsm: the pool's logs are in" in ended.stdout
+    assert pool_directories(machine) == []
 
 
 @pytest.mark.pool
