@@ -282,6 +282,8 @@ def _purpose_lines(attempt: Attempt, domain_file: bytes = b"") -> list[str]:
     if domain_file and attempt.purpose in _NEW_FILE_PURPOSES:
         new_officers, required = tuple(names), container.parse(domain_file).required
     purpose_line = f"this share is given for: {attempt.purpose.replace('_', ' ')}"
+    if attempt.purpose == submission.RECOVERY:  # a submission is not bound to one of these two uses
+        purpose_line += ", which unlocks the pool or opens its security domain in a new pool"
     if new_officers:
         purpose_line += f", to any {required} of these officers"
     lines = [f"{purpose_line}; it cannot be used for anything else"]
