@@ -138,6 +138,15 @@ def node_directory(directory: Path, index: int) -> Path:
     return directory / "nodes" / str(index)
 
 
+def client_names(directory: Path) -> list[str]:
+    return sorted(
+        file.stem
+        for file in (directory / "clients").glob("*.crt")
+        # NAME-trusted.crt without a key is a copy of the CA's certificate.
+        if not file.stem.endswith("-trusted") or file.with_suffix(".key").exists()
+    )
+
+
 def lists_every_partition(entries: object) -> bool:
     match entries:
         case [{"index": 0}, {"index": 1}, {"index": 2}]:

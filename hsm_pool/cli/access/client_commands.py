@@ -14,7 +14,7 @@ from hsm_pool.cli.common.output import report
 from hsm_pool.client.command_lines import command
 from hsm_pool.common import timestamps
 from hsm_pool.data_directory.development_client import PRINCIPAL_NAME
-from hsm_pool.data_directory.pool_files import pool_settings
+from hsm_pool.data_directory.pool_files import client_names, pool_settings
 from hsm_pool.node.provisioning import client_renewal
 from hsm_pool.node.provisioning.pki import SHORT_VALIDITY, Authority
 
@@ -71,7 +71,7 @@ def renew(name: str | None, everyone: bool, data_dir: Path, as_json: bool) -> No
     if not (data_dir / "pool.json").is_file():
         fail(f"{data_dir} is not a pool's data directory", "use --data-dir to select the pool")
     try:
-        names = [name] if name else client_renewal.client_names(data_dir)
+        names = [name] if name else client_names(data_dir)
         renewals = [client_renewal.prepare(data_dir, entry) for entry in names]
     except client_renewal.NotRenewable as error:
         fail(str(error), "mhsm help pools")

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import errno
 import os
+import textwrap
+from collections.abc import Callable
 from pathlib import Path
 
 import click
 
 from hsm_pool.cli.common import inactive_pool, programs
 from hsm_pool.cli.common.exit_codes import FAILED, LOCKED, QUORUM, UNKNOWN, UNREACHABLE, VERIFICATION, Failure
-from hsm_pool.cli.common.suggestions import hints_for_error, with_pool_options
+from hsm_pool.cli.common.suggestions import current_data_dir, hints_for_error, with_pool_options
 from hsm_pool.client import user_directories
 from hsm_pool.client.cloud_errors import CloudError, OutcomeUnknown
 from hsm_pool.client.command_lines import Placeholder, command
@@ -23,6 +25,7 @@ from hsm_pool.client.connection import (
 )
 from hsm_pool.client.errors import NoResponse, PoolUnreachable, SignatureInvalid
 from hsm_pool.client.transport.outages import UNAVAILABLE_PARTITION
+from hsm_pool.data_directory.pool_files import client_names
 from hsm_pool.errors import (
     AlreadyActivated,
     AvailabilityError,
@@ -63,6 +66,7 @@ _SHARE_REFUSED_BECAUSE = {
     "compare its words with the status\n"
     "mhsm security-domain status\nmhsm security-domain fetch-file --output FILE",
 }
+_HINT_CHARACTERS_MAX = 300
 _FAILED_WRITES = {errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO}
 """No validation predicts these errors, so they can end a command that has done some or all of its work."""
 DOWNLOAD = inactive_pool.DOWNLOAD
@@ -75,7 +79,17 @@ _OTHER_MEASUREMENT = (
     "the partition runs a different version of mhsm: use that version, or pass --firmware-repository with "
     f"the publisher's repository, or --policy\nif it is neither yours nor published, {_STOP}"
 )
-_ALWAYS: dict[type[Exception], tuple[str, int]] = {
+
+
+def _client_hints() -> str:
+    """Name the clients that exist, because an unknown name is often a misspelling."""
+    data_dir = current_data_dir()
+    names = ", ".join(client_names(data_dir)) if data_dir else ""
+    known = names and textwrap.shorten(f"the pool's clients are {names}", _HINT_CHARACTERS_MAX)
+    return f"{known}\nmhsm client create NAME"
+
+
+_ALWAYS: dict[type[Exception], tuple[str | Callable[[], str], int]] = {
     PoolElsewhere: ("run the command there, for example with docker exec or kubectl exec", UNREACHABLE),
     PoolStarting: ("to wait until it is ready:\nmhsm up\nto stop it:\nmhsm down", UNREACHABLE),
     NoConnection: (
@@ -83,8 +97,8 @@ _ALWAYS: dict[type[Exception], tuple[str, int]] = {
         UNREACHABLE,
     ),
     NotAClientDirectory: ("use --data-dir to select the operator's directory\nmhsm help machines", FAILED),
-    NoClient: ("mhsm client create --help", FAILED),
-    PoolLocked: ("mhsm security-domain init-recovery --output attempt.json", LOCKED),
+    NoClient: (_client_hints, FAILED),
+    PoolLocked: (inactive_pool.unlock_steps, LOCKED),
     BackupRefused: (_OTHER_DOMAIN, FAILED),
     QuorumMissing: ("mhsm security-domain submit-share --help", QUORUM),
     SubmissionRefused: ("give each officer's own certificate and key, once", QUORUM),  # on this machine
@@ -151,7 +165,8 @@ def _failure_of(error: Exception, request_id: str | None, key: str) -> Failure:
     retry = f"retry with --request-id {request_id}" if request_id else "retry the command"
     always = next((_ALWAYS[kind] for kind in _ALWAYS if isinstance(error, kind)), None)
     if always:
-        return Failure(text, *always)
+        steps, exit_code = always
+        return Failure(text, steps() if callable(steps) else steps, exit_code)
     match error:
         case RestoreState(metadata={"phase": "STAGING"}):
             return Failure(text, "mhsm backup status\nmhsm backup cancel", FAILED)

@@ -1,4 +1,4 @@
-"""The next steps for a pool that is not activated.
+"""The next steps for a pool that is not activated, or is locked.
 
 A download gives the pool a new security domain, after which it can never restore a lost pool's backups. It is
 therefore not suggested during a recovery, or to a user who tried to restore something.
@@ -12,6 +12,7 @@ from typing import Final
 
 import click
 
+from hsm_pool.cli.common.suggestions import current_data_dir
 from hsm_pool.client.command_lines import command
 from hsm_pool.client.connection import NoClient, NoConnection
 from hsm_pool.data_directory import pool_files
@@ -49,6 +50,17 @@ def next_steps(default: str) -> str:
             )
             + f"\n{RECOVER}"
         )
+    return _finish(ceremony)
+
+
+def unlock_steps() -> str:
+    """Return the next steps for a locked pool. A second unlock cannot start while one is in progress."""
+    data_dir = current_data_dir()
+    ceremony = _find_ceremony(data_dir) if data_dir else None
+    return _finish(ceremony) if ceremony else "mhsm security-domain init-recovery --output attempt.json"
+
+
+def _finish(ceremony: security_domain_pb2.Ceremony) -> str:
     step = "submit-share" if ceremony.required else "upload"
     return f"a ceremony is in progress; finish it with {step}\nmhsm security-domain status"
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from pathlib import Path
 
 import click
 from click.core import ParameterSource
@@ -31,6 +32,12 @@ from hsm_pool.errors import (
 
 COMMAND = re.compile(r"(?:mhsm|mhsm-fabric|openssl|apt-get) [a-z]|curl -")
 """Matches a line that is a runnable command. Any other line is a hint."""
+
+
+def current_data_dir() -> Path | None:
+    """Return the data directory of the command that is running, if it takes one."""
+    context = click.get_current_context(silent=True)
+    return context.params.get("data_dir") if context else None
 
 
 def hint_lines(next_steps: str) -> list[str]:

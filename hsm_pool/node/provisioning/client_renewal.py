@@ -42,15 +42,6 @@ class Renewal:
     """The new certificate; None if the current one is kept."""
 
 
-def client_names(directory: Path) -> list[str]:
-    return sorted(
-        file.stem
-        for file in (directory / "clients").glob("*.crt")
-        # NAME-trusted.crt without a key is a copy of the CA's certificate.
-        if not file.stem.endswith("-trusted") or file.with_suffix(".key").exists()
-    )
-
-
 def prepare(directory: Path, name: str) -> Renewal:
     """Issue a client's new certificate without storing it.
 

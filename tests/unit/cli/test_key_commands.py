@@ -127,9 +127,16 @@ def test_keys_are_looked_up_in_the_selected_vault(
 
 
 def test_an_unknown_client_is_reported(servers: Servers) -> None:
+    (servers.directory / "clients").mkdir(exist_ok=True)
+    for name in ("somebody", "billing"):
+        (servers.directory / "clients" / f"{name}.crt").touch()
     ended = run(servers, "crypto", "random", "8", "--output", "-", "--as", "nobody")
     assert ended.exit_code == 1
-    assert "the pool has no client nobody" in ended.stderr
+    assert ended.stderr.splitlines() == [
+        "mhsm: the pool has no client nobody",
+        "hint: the pool's clients are billing, somebody",
+        f"next: mhsm client create NAME --data-dir {servers.directory}",
+    ]
     assert sum(servers.count("GetRandomBytes")) == 0
 
 

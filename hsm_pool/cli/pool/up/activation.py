@@ -9,7 +9,7 @@ from pathlib import Path
 from hsm_pool.cli.common import inactive_pool
 from hsm_pool.cli.common.exit_codes import FAILED, LOCKED, UNREACHABLE, fail
 from hsm_pool.cli.common.terminal import echo
-from hsm_pool.cli.pool.up import recover_from, up_report
+from hsm_pool.cli.pool.up import recover_from
 from hsm_pool.cli.pool.up.start_probes import state_name
 from hsm_pool.cli.pool.up.start_readiness import Started
 from hsm_pool.client.errors import PoolUnreachable
@@ -36,7 +36,9 @@ def activate_or_unlock(
     if not is_new and "LOCKED" not in started.states:
         return started
     if not is_new and not development_officers.has_domain(directory):
-        fail("the pool is locked, and was not activated with --activate", up_report.UNLOCK, LOCKED)
+        fail(
+            "the pool is locked, and was not activated with --activate", inactive_pool.unlock_steps(), LOCKED
+        )
     if is_new and pool_files.recovers_disk(directory):
         fail(recover_from.NEEDS_OFFICERS, inactive_pool.UPLOAD_FOR_DISK, LOCKED)
     if not as_json:

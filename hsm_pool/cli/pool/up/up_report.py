@@ -26,7 +26,6 @@ if TYPE_CHECKING:
 _OFFICERS = [Path("officers") / f"officer-{number}.crt" for number in (1, 2, 3)]
 """The certificate files that ``mhsm officers create`` writes if it is run as this module suggests."""
 _EXPECTED_STATES = frozenset({"LOCKED", "PROVISIONED", "STOPPED"})
-UNLOCK = "mhsm security-domain init-recovery --output attempt.json"
 
 
 def report_started(
@@ -50,9 +49,10 @@ def report_started(
     next_steps = {
         "PROVISIONED": "mhsm officers create --output-dir officers\n"
         f"{download_command(_OFFICERS, 2)}\n{inactive_pool.RECOVER}",
-        "LOCKED": UNLOCK,
         "STOPPED": "the primary region is stopped\nmhsm region status",
     }.get(names[0], "mhsm status")
+    if names[0] == "LOCKED":
+        next_steps = inactive_pool.unlock_steps()
     awaits_recovery = names[0] == "PROVISIONED" and recovers_disk(directory)
     if awaits_recovery:
         next_steps = inactive_pool.UPLOAD_FOR_DISK
