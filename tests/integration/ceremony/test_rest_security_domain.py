@@ -215,12 +215,13 @@ def test_an_arbitrary_body_gets_a_400(new_pool: RunningPool, seed: int, full: bo
     client = RestClient(new_pool)
     context = ssl.create_default_context(cafile=new_pool.connection.client_ca_file)
     connection = http.client.HTTPSConnection("localhost", client.port, timeout=60, context=context)
+    headers = {**client.authorization, "Content-Type": "application/json"}
 
     @fixed_seed(seed)
     @settings(max_examples=150 if full else 40, database=None, suppress_health_check=list(HealthCheck))
     @given(st.sampled_from((DOWNLOAD, UPLOAD)), _BODIES)
     def fuzz(path: str, body: bytes) -> None:
-        connection.request("POST", f"{path}?api-version=7.5", body, client.authorization)
+        connection.request("POST", f"{path}?api-version=7.5", body, headers)
         response = connection.getresponse()
         names = {name.lower(): value for name, value in response.getheaders()}
         reply = Reply(response.status, names, json.loads(response.read()))
