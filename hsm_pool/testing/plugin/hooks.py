@@ -159,7 +159,7 @@ def _managed_hsm(pytestconfig: pytest.Config, _mhsm_guard: None) -> ManagedHSM:
     ``mhsm`` command use it too.
     """
     try:
-        return pytestconfig.stash[_RUN].pool
+        return pytestconfig.stash[_RUN].pool()
     except RuntimeError as error:
         # pytest repeats this for every test, and a traceback would bury the remedy.
         raise pytest.fail.Exception(f"the pool did not start: {error}", pytrace=False) from None

@@ -41,6 +41,7 @@ class Run:
         self.reports_access = bool(flags.mhsm_access_report or files != (None, None))
         self._config = config
         self._has_failed = False
+        self._pool: ManagedHSM | None = None
         self._launcher: launcher.Launcher | None = None
         self._cleanup = ExitStack()
         config.add_cleanup(self._cleanup.close)
@@ -70,26 +71,29 @@ class Run:
         """Whether the session has the same file system as the tests."""
         return self._launcher is None or self._launcher.is_local
 
-    @cached_property
     def pool(self) -> ManagedHSM:
-        """The pool, which runs from its first use until the session finishes.
+        """Return the pool, which runs from the first call until the session finishes.
+
+        This must not be a property, because pytest 7 reads every attribute of a plugin that is registered.
 
         Raises:
             RuntimeError: The pool did not start.
         """
+        if self._pool is not None:
+            return self._pool
         session = self.session
         options = self._options()
         if shared := os.environ.pop(_SHARED_POOL, ""):
             options["shared"] = Path(shared)
         # The variables outlast the pool, so that a request from a late hook fails instead of reaching Azure.
         patch = self._cleanup.enter_context(pytest.MonkeyPatch.context())
-        pool = session.start(**options)
+        self._pool = session.start(**options)
         self._config.pluginmanager.register(self)
         self._cleanup.callback(self._stop_pool)  # the session may never start
         if self._launcher:
             self._launcher.pool_started(session)
         use_pool(session, patch)
-        return pool
+        return self._pool
 
     def _stop_pool(self) -> None:
         if not self._config.pluginmanager.is_registered(self):
@@ -163,7 +167,7 @@ class Proxy:
         self._run = run
         self._aiohttp_was_imported = "aiohttp" in sys.modules
         try:
-            self._pool = run.pool
+            self._pool = run.pool()
         except RuntimeError as error:
             raise pytest.UsageError(f"mhsm_proxy: the pool did not start: {error}") from None
 
