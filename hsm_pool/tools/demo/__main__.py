@@ -34,6 +34,7 @@ class Demo(Scenario):
     def __init__(self, directory: Path, seed: int, seconds: float, *, quiet: bool) -> None:
         super().__init__(directory, seed, quiet=quiet)
         self._pool = AttendedPool(directory / "pool", self.say)
+        self.pools = [self._pool]
         self._firmware_keys = directory / "firmware-keys"
         self._seconds = max(0.0, seconds)
 

@@ -9,18 +9,22 @@ import sys
 import tempfile
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, ClassVar, Final
 
 from hsm_pool.errors import MHSMError
+from hsm_pool.tools.harness.attended_pool import AttendedPool
 from hsm_pool.tools.harness.interruption import interruptible
+from hsm_pool.tools.harness.temporary_data import cleanup_process
 
 _INTERRUPTED: Final = 130
 
 
 class Scenario(ABC):
     interruption_message: ClassVar[str]
+    pools: Sequence[AttendedPool]
+    """Every pool that the scenario may start. They are also stopped if this process is killed."""
 
     def __init__(self, directory: Path, seed: int, *, quiet: bool) -> None:
         self._directory = directory
@@ -51,7 +55,8 @@ def run_command(name: str, create: Callable[..., Scenario], arguments: argparse.
             directory.mkdir(mode=0o700, parents=True)
         scenario = create(directory, seed=seed, quiet=arguments.json)
         try:
-            summary = scenario.run()
+            with cleanup_process(Path(temporary), *(pool.directory for pool in scenario.pools)):
+                summary = scenario.run()
         except KeyboardInterrupt:
             disposition = "is kept" if arguments.keep else "is deleted"
             print(f"{name}: {scenario.interruption_message}; {directory} {disposition}", file=sys.stderr)

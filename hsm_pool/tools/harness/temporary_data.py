@@ -18,16 +18,17 @@ _CLEANUP: Final = 'read -r action; directory=$1; shift; "$@"; [ "$action" = keep
 
 
 @contextmanager
-def cleanup_process(directory: Path, pool: Path, *, keep_files: bool = True) -> Iterator[None]:
-    """Stop a pool when the block ends or this process is killed, even if the pool is still starting.
+def cleanup_process(directory: Path, *pools: Path, keep_files: bool = True) -> Iterator[None]:
+    """Stop pools when the block ends or this process is killed, even if they are still starting.
 
     Args:
-        directory: A temporary directory that contains ``pool``. It is removed after a kill.
-        pool: The pool's data directory, as an absolute path. It need not exist yet.
+        directory: A temporary directory, which is removed after a kill.
+        pools: The pools' data directories, as absolute paths. They need not exist yet.
         keep_files: If false, ``directory`` is also removed when the block ends.
     """
+    stop_pools = interpreter.module_command(__name__, *map(str, pools))
     cleanup = subprocess.Popen(
-        ["/bin/sh", "-c", _CLEANUP, "sh", str(directory), *interpreter.module_command(__name__, str(pool))],
+        ["/bin/sh", "-c", _CLEANUP, "sh", str(directory), *stop_pools],
         stdin=subprocess.PIPE,
         stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,
@@ -49,4 +50,5 @@ def temporary_data_directory(prefix: str) -> Iterator[Path]:
 
 
 if __name__ == "__main__":
-    stop_pool(Path(sys.argv[1]))
+    for pool in sys.argv[1:]:
+        stop_pool(Path(pool))

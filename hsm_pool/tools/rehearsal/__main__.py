@@ -25,6 +25,7 @@ class Rehearsal(Scenario):
 
     def __init__(self, directory: Path, count: int, seed: int, *, quiet: bool) -> None:
         super().__init__(directory, seed, quiet=quiet)
+        self.pools = [AttendedPool(directory / "pool-a"), AttendedPool(directory / "pool-b")]
         self._count = count
         self.seconds: dict[str, float] = {}
 
@@ -53,8 +54,7 @@ class Rehearsal(Scenario):
 
     def run(self) -> dict[str, Any]:
         """Fill a pool, back it up, destroy it, restore it into a new pool, and return the summary."""
-        lost = AttendedPool(self._directory / "pool-a")
-        recovered = AttendedPool(self._directory / "pool-b")
+        lost, recovered = self.pools
         backup = self._directory / "backup"
         try:
             with self.step("first_pool", "pool A runs (attended)"):

@@ -197,3 +197,21 @@ def test_a_demo_that_is_interrupted_before_its_pool_runs_leaves_no_process(
     assert command.returncode == 130, stderr
     assert f"{module}: stopped, and so" in stderr
     assert processes_of(kept) == []
+
+
+@pytest.mark.full
+@pytest.mark.usefixtures("endless_start")
+@pytest.mark.parametrize("keep", [False, True])
+@pytest.mark.parametrize(("module", "pool"), [("demo", "pool"), ("rehearsal", "pool-a")])
+def test_a_demo_that_is_killed_leaves_no_process_and_no_temporary_file(
+    tmp_path_factory, monkeypatch, module, pool, keep
+):
+    root = tmp_path_factory.mktemp("killed")
+    monkeypatch.setenv("TMPDIR", str(root))
+    kept = root / "kept"
+    with start_module(f"hsm_pool.tools.{module}", *(["--keep", str(kept)] if keep else [])) as command:
+        starting(until(lambda: next(root.glob(f"*/{pool}"), None), 120, "a data directory"))
+        command.kill()
+    until(lambda: not processes_of(root), 120, "the end of the pool")
+    assert not list(root.glob(f"mhsm-{module}-*"))
+    assert (kept / pool).exists() == keep

@@ -18,7 +18,7 @@ _OWNER = """
 import pathlib, signal, sys
 from hsm_pool.tools.harness.temporary_data import cleanup_process
 pool = pathlib.Path(sys.argv[1])
-with cleanup_process(pool.parent, pool):
+with cleanup_process(pool.parent, pool.with_name("never-started"), pool):
     print(flush=True)
     signal.pause()
 """
