@@ -109,7 +109,10 @@ _ALWAYS: dict[type[Exception], tuple[str | Callable[[], str], int]] = {
     SignatureInvalid: ("", VERIFICATION),
     Unauthenticated: ("mhsm token --as NAME --output FILE", FAILED),
 }
-"""The next steps and exit code of each error type for which they do not depend on the error's details."""
+"""The next steps and exit code of each error type for which they do not depend on the error's details.
+
+A function stands for next steps that depend on the pool's state.
+"""
 
 
 def failure_of(error: Exception, request_id: str | None = None, key: str = "") -> Failure:

@@ -30,13 +30,13 @@ _QUERY_SECONDS: Final = 3.0
 
 def next_steps(default: str) -> str:
     """Return the next steps for the current command. ``default`` is for a pool without a ceremony."""
-    context = click.get_current_context(silent=True)
-    if context is None or "data_dir" not in context.params:
+    data_dir = current_data_dir()
+    if data_dir is None:
         return default
-    is_restore = context.command_path.endswith(_RESTORE_COMMANDS)
-    ceremony = _find_ceremony(context.params["data_dir"])
+    is_restore = click.get_current_context().command_path.endswith(_RESTORE_COMMANDS)
+    ceremony = _find_ceremony(data_dir)
     if ceremony is None:
-        if pool_files.recovers_disk(context.params["data_dir"]):
+        if pool_files.recovers_disk(data_dir):
             return UPLOAD_FOR_DISK
         if is_restore:
             return RECOVER
