@@ -38,11 +38,9 @@ def summarize(
 ) -> tuple[list[str], list[str], bytes]:
     """Return the lines to show, the problems compared to a ``saved`` report, and the content of ``output``.
 
-    None in ``reports`` stands for a process that crashed.
+    None in ``reports`` stands for a process that crashed, or that lost its simulator.
     """
-    merged = report.merge(
-        [one or report.empty("a pytest-xdist worker ended without a report") for one in reports]
-    )
+    merged = report.merge([one or report.empty("a pytest process ended without a report") for one in reports])
     lines: list[str] = []
     problems: list[str] = []
     content = b""

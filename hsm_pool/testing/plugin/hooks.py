@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 from argparse import Namespace
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -26,8 +26,7 @@ if TYPE_CHECKING:
     from hsm_pool.testing.vaults import KeyVault
 
 _RUN: pytest.StashKey[running.Run] = pytest.StashKey()
-_WORKER_FINDINGS = "mhsm_findings"
-_WORKER_NOTES = "mhsm_notes"
+_WORKER_RESULTS = "mhsm_results"
 _POLICY_PRESETS = ("landing-zone", "landing-zone-audit")
 _GUARD: pytest.StashKey[real_azure.Guard] = pytest.StashKey()
 _INI_OPTIONS = (
@@ -86,8 +85,8 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     if _RUN not in config.stash:  # a conftest.py loaded this plugin
         _set_up(config, config.option)
-    getattr(config, "workeroutput", {})[_WORKER_FINDINGS] = config.stash[_RUN].findings
-    getattr(config, "workeroutput", {})[_WORKER_NOTES] = config.stash[_RUN].notes
+    run = config.stash[_RUN]
+    getattr(config, "workeroutput", {})[_WORKER_RESULTS] = (run.findings, run.notes, run.errors)
 
 
 def _set_up(config: pytest.Config, flags: Namespace) -> None:
@@ -126,16 +125,26 @@ def pytest_collection_finish(session: pytest.Session) -> None:
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_testnodedown(node: Any) -> None:
-    """Collect the compatibility findings of a pytest-xdist worker. One that crashed sends none."""
-    output = getattr(node, "workeroutput", {})
-    node.config.stash[_RUN].findings.extend(output.get(_WORKER_FINDINGS, ()))
-    node.config.stash[_RUN].notes.extend(output.get(_WORKER_NOTES, ()))
+    """Collect the results of a pytest-xdist worker. One that crashed sends none."""
+    findings, notes, errors = getattr(node, "workeroutput", {}).get(_WORKER_RESULTS, ([], [], []))
+    run = node.config.stash[_RUN]
+    run.findings += findings
+    run.notes += notes
+    run.errors += errors
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_sessionfinish(session: pytest.Session) -> Generator[None, None, None]:
+    """Fail the run if this process or a worker has lost the last results of its pool."""
+    yield
+    if session.config.stash[_RUN].errors:
+        session.exitstatus = session.exitstatus or pytest.ExitCode.TESTS_FAILED
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
     """Print whether pools were reused, and a summary of the requests that Azure would have rejected."""
     run = config.stash[_RUN]
-    for note in dict.fromkeys(run.notes):
+    for note in dict.fromkeys(run.notes + run.errors):
         terminalreporter.line(f"mhsm: {note}")
     if run.findings:
         if lines := run.session.summarize_findings(run.findings):

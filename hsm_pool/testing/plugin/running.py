@@ -32,6 +32,8 @@ class Run:
         self.flags = flags
         self.findings: list[dict[str, Any]] = []
         self.notes: list[str] = []
+        self.errors: list[str] = []
+        """Why the last results of a pool were lost. An entry fails the run."""
         self.access_reports: list[Any] = []
         self.test = "setup"
         self.calls: Calls | None = None
@@ -147,13 +149,13 @@ class Run:
             self.session.collect(self.test)
 
     @pytest.hookimpl(trylast=True)
-    def pytest_sessionfinish(self, session: pytest.Session) -> None:
+    def pytest_sessionfinish(self) -> None:
         """Stop the pool after the last teardown has a result, and before its findings are reported."""
         try:
             self._stop_pool()
         except SimulatorError as error:
-            self.notes.append(str(error))
-            session.exitstatus = session.exitstatus or pytest.ExitCode.TESTS_FAILED
+            self.errors.append(str(error))
+            self.access_reports.append(None)
 
 
 class Proxy:

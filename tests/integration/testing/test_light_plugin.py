@@ -71,6 +71,16 @@ def test_kill(key_vault):
 
 def test_next(key_vault): pass
 """
+KILLS_THE_SERVER_AFTER_THE_TESTS = """
+import os, pathlib, pytest
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_sessionfinish(session):
+    if getattr(session, "items", None):  # pytest-xdist's controller has none
+        for children in pathlib.Path("/proc/self/task").glob("*/children"):
+            for pid in children.read_text().split():
+                os.kill(int(pid), 9)
+"""
 
 
 @pytest.fixture(scope="module")
@@ -162,6 +172,20 @@ def test_the_death_of_the_server_fails_the_tests_and_stops_the_pool(machine, tmp
     assert "has ended. Run pytest again" in ended.stdout
     assert "Traceback" not in ended.stderr
     until(lambda: not processes(machine), 60, "the end of the pool")
+
+
+@pytest.mark.pool
+@pytest.mark.full
+@pytest.mark.parametrize("workers", ["-n0", "-n1"])
+@pytest.mark.parametrize("options", [[], ["--mhsm-access-report"]], ids=str)
+def test_a_run_fails_if_its_last_results_are_lost(machine, tmp_path, workers, options):
+    (tmp_path / "test_app.py").write_text(USES_A_VAULT)
+    (tmp_path / "conftest.py").write_text(KILLS_THE_SERVER_AFTER_THE_TESTS)
+    output = machine.run(*LIGHT, workers, *options, code=1).stdout
+    assert "1 passed" in output
+    assert "has ended. Run pytest again" in output
+    if options and workers == "-n1":
+        assert "ended without a report" in output
 
 
 @pytest.mark.pool
