@@ -15,6 +15,7 @@ RECOVER: Final = Step(
     manual=Manual.OFFICERS,
     discards_data=True,
 )
+CEREMONY_STATUS: Final = Step(words("mhsm security-domain status"), manual=Manual.OFFICERS)
 DOWNLOAD: Final = (
     Step(
         words(

@@ -18,8 +18,7 @@ def work_in_progress(observed: Observations) -> Iterator[Finding]:
     for node, ceremony in observed.ceremonies.items():
         message = f"partition {node}: ceremony in progress: {ceremonies.progress(ceremony)}"
         effect = Effect.NONE if observed.serving else Effect.ALL_CALLS_FAIL
-        step = Step(words("mhsm security-domain status"), manual=Manual.OFFICERS)
-        yield Finding(Code.CEREMONY_IN_PROGRESS, message, effect, node, (step,))
+        yield Finding(Code.CEREMONY_IN_PROGRESS, message, effect, node, (remedies.CEREMONY_STATUS,))
     if restore := observed.restore:
         steps = restores.steps(restore)
         yield Finding(

@@ -84,24 +84,32 @@ def _unlock(observed: Observations, row: PartitionStatus) -> tuple[Step, ...]:
     has_keys = [
         each for each in observed.rows if each.state in {"SERVING", "DRAINED"} and not each.half_replaced
     ]
-    if has_keys or observed.ceremonies:
+    has_quorum = sum(each.store_disk_lost for each in observed.rows) < 2
+    if has_keys or not has_quorum:
         return ()
     # A partition whose etcd member has lost its data may not serve after the unlock.
     intact = [each.index for each in observed.rows if each.state == "LOCKED" and not each.store_disk_lost]
     at = intact[0] if intact else 0
     command = words("mhsm security-domain init-recovery --partition {} --output attempt.json", at or None)
-    has_quorum = sum(each.store_disk_lost for each in observed.rows) < 2
-    return (Step(command, manual=Manual.OFFICERS),) if has_quorum else ()
+    return _ceremony(observed, Step(command, manual=Manual.OFFICERS))
 
 
 def _activate(observed: Observations) -> tuple[Step, ...]:
-    if observed.ceremonies:  # starting another one would fail
-        return ()
     if any(row.cause == Cause.DOWNLOADED_OVER_REST.name for row in observed.rows):
-        return (remedies.POLL,)
+        return _ceremony(observed, remedies.POLL)
     if observed.files.recovers_disk:
-        return (remedies.UPLOAD_FOR_DISK,)
-    return remedies.DOWNLOAD
+        return _ceremony(observed, remedies.UPLOAD_FOR_DISK)
+    return _ceremony(observed, *remedies.DOWNLOAD)
+
+
+def _ceremony(observed: Observations, *start: Step) -> tuple[Step, ...]:
+    """Return the steps for a pool that needs its officers. ``start`` fails during another ceremony."""
+    if observed.ceremonies:
+        return (remedies.CEREMONY_STATUS,)
+    if observed.sees_ceremonies:
+        return start
+    otherwise = Step(text="if no ceremony is in progress:", manual=Manual.OFFICERS)
+    return remedies.CEREMONY_STATUS, otherwise, *start
 
 
 def _firmware_steps(observed: Observations, row: PartitionStatus) -> tuple[Step, ...]:

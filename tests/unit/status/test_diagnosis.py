@@ -13,6 +13,7 @@ from hsm_pool.status.diagnosis import diagnose, find_outage
 from hsm_pool.status.findings import Code, Effect, Manual, steps_of
 from hsm_pool.status.observations import Files
 from hsm_pool.status.redundancy import Redundancy, StoreMember
+from mhsm.security_domain.v1.security_domain_pb2 import Ceremony
 from tests.unit.status.cases import (
     ALARM,
     CASES,
@@ -42,6 +43,21 @@ def test_no_step_repairs_the_symptom_of_a_held_fault(node):
 
 def test_a_locked_pool_can_be_unlocked_while_a_fault_is_held():
     assert "init-recovery" in advice(observe(*["locked"] * 3, holds=HELD))[1]
+
+
+@pytest.mark.parametrize("state", ["locked", "inactive"])
+def test_no_second_ceremony_is_suggested(state):
+    """The partitions' findings need a step too, or mhsm fault release waits for them to end."""
+    observed = observe(*[state] * 3, ceremonies={1: Ceremony()})
+    assert advice(observed) == ["mhsm security-domain status"]
+    assert all(finding.steps for finding in diagnose(observed))
+
+
+@pytest.mark.parametrize("state", ["locked", "inactive"])
+def test_a_status_that_cannot_see_ceremonies_suggests_looking_for_one_first(state):
+    observed = observe(*[state] * 3, machines=3)
+    first, _, *others = advice(replace(observed, sees_ceremonies=False))
+    assert (first, others) == ("mhsm security-domain status", advice(observed))
 
 
 def test_a_partition_with_other_code_can_also_be_upgraded():
