@@ -328,10 +328,7 @@ def suggestions(snapshot: PoolSnapshot, work: Work) -> list[str]:
     states = {view.state_name for view in snapshot.partitions}
     # A drained partition has the keys, and gives them to the others when it is resumed.
     if not snapshot.serving_count and State.LOCKED in states and State.DRAINED not in states:
-        return [
-            "a quorum of officers must unlock the pool",
-            "mhsm security-domain init-recovery --output attempt.json",
-        ]
+        return ["a quorum of officers must unlock the pool", "mhsm status"]
     if not snapshot.serving_count and State.PROVISIONED in states:
         return ["the pool is not activated", "mhsm status"]
     lines = list(recovery_hints(snapshot, work, None))

@@ -98,7 +98,7 @@ _ALWAYS: dict[type[Exception], tuple[str | Callable[[], str], int]] = {
     ),
     NotAClientDirectory: ("use --data-dir to select the operator's directory\nmhsm help machines", FAILED),
     NoClient: (_client_hints, FAILED),
-    PoolLocked: (inactive_pool.unlock_steps, LOCKED),
+    PoolLocked: ("mhsm status", LOCKED),  # the step depends on ceremonies, faults and disks
     BackupRefused: (_OTHER_DOMAIN, FAILED),
     QuorumMissing: ("mhsm security-domain submit-share --help", QUORUM),
     SubmissionRefused: ("give each officer's own certificate and key, once", QUORUM),  # on this machine

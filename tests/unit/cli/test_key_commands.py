@@ -246,7 +246,7 @@ def refuse(error: MHSMError) -> Script:
                 "hint: all data actions: mhsm help built-in-roles",
             ],
         ),
-        (errors.PoolLocked("why"), ["next: mhsm security-domain init-recovery --output attempt.json"]),
+        (errors.PoolLocked("why"), ["next: mhsm status"]),
     ],
 )
 def test_errors_suggest_next_steps(servers: Servers, error: MHSMError, next_steps: list[str]) -> None:

@@ -156,7 +156,7 @@ QUARANTINED = replace(OLD, state=State.QUARANTINED, fresh=False)
     ("observations", "command"),
     [
         ((PROVISIONED, PROVISIONED, PROVISIONED), "mhsm status"),
-        ((LOCKED, LOCKED, LOCKED), "mhsm security-domain init-recovery --output attempt.json"),
+        ((LOCKED, LOCKED, LOCKED), "mhsm status"),
         ((DRAINED, LOCKED, LOCKED), "mhsm-fabric resume 0"),
         ((OLD, OLD, LOCKED), "mhsm status"),
         ((OLD, OLD, QUARANTINED), "mhsm status"),
