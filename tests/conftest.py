@@ -39,7 +39,6 @@ if TYPE_CHECKING:
     from tests.support.second_hsm import SecondHsm
     from tests.support.temporary_data import TemporaryData
 
-DEFAULT_SEED = 2026
 _OWN_VARIABLES = ("MHSM_HISTORY", "MHSM_TEST_FAILURES")
 """Variables that the tests read themselves."""
 
@@ -52,6 +51,7 @@ pytest_plugins = (
     "tests.support.progress",
     "tests.support.resume",
     "tests.support.retries",
+    "tests.support.sampling",
     "tests.support.temporary_data",
 )
 
@@ -66,7 +66,6 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption(
         "--update-golden", action="store_true", help="rewrite the transcripts in tests/integration/cli/golden"
     )
-    group.addoption("--seed", type=int, default=DEFAULT_SEED, help="seed of all random inputs")
     group.addoption(
         "--etcd", type=Path, default=None, help="the etcd that carries the pools, or its directory"
     )

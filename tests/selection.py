@@ -1,7 +1,8 @@
 """Pytest plugin that decides which tests run, in which order and in which process.
 
 The selection depends only on markers, the named paths, the tier (such as ``--full``) and ``--shard``.
-The seed chooses inputs within a test, never tests. ``--shuffle`` changes only the order.
+The seed chooses inputs within a test, and the cases of a ``sampled`` table (support/sampling.py), but never
+test functions. ``--shuffle`` changes only the order.
 
 PYTEST_DONT_REWRITE: conftest.py imports this module before pytest loads it.
 """
@@ -24,6 +25,7 @@ from typing import Any
 
 import pytest
 
+DEFAULT_SEED = 2026
 _TIERS = ("--basic", "--rest", "--quick", "--full", "--soak")
 _NOT_QUICK = frozenset({"chaos", "mutant", "slow"})
 _NOT_BASIC = _NOT_QUICK | {"pool", "needs", "full", "soak"}
@@ -51,6 +53,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption("--full", action="store_true", help="run every test of a feature, with the full counts")
     group.addoption("--soak", action="store_true", help="run the long chaos runs, mutants and schedules")
     group.addoption("--quick", action="store_true", help="leave out slow, chaos and mutant tests")
+    group.addoption("--seed", type=int, default=DEFAULT_SEED, help="seed of all random inputs and samples")
     group.addoption("--shard", type=_shard, metavar="K/N", help="run part K of N of the selected tests")
     group.addoption("--shuffle", type=int, metavar="SEED", help="run the tests in a random order")
     group.addoption("--vectors", type=Path, metavar="DIRECTORY", help="also run these outside vector files")

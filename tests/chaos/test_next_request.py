@@ -152,6 +152,7 @@ def matrix():
 
 
 @pytest.mark.longer_with_soak
+@pytest.mark.sampled("client", "fault")
 @pytest.mark.parametrize(("client", "fault"), list(matrix()))
 def test_only_a_client_with_retries_passes(testing_pool, chaos, notes, monkeypatch, soak, client, fault):
     hsm = ManagedHSM(testing_pool.directory, start=False)
@@ -227,6 +228,7 @@ def test_nothing_stays_armed_after_the_test_is_killed(testing_pool, chaos):
 
 
 @pytest.mark.full
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("fault", "error"),
     [("isolate-partition", NotFresh), ("drain-partition", MHSMError), ("kill-node", MHSMError)],

@@ -74,6 +74,7 @@ def test_a_failure_is_reported_and_the_restarted_service_passes_the_next_event(m
 
 
 @pytest.mark.full
+@pytest.mark.sampled("outcome")
 @pytest.mark.parametrize(
     ("bug", "event", "outcome"),
     [
@@ -107,6 +108,7 @@ def test_a_token_that_is_never_renewed_fails_only_its_own_event(machine):
 
 @pytest.mark.full
 @pytest.mark.longer_with_soak
+@pytest.mark.sampled
 @pytest.mark.parametrize("client", ["grpc_stub", "azure_sdk"])
 def test_a_sound_service_passes_all_default_events(machine, client, soak):
     expected = dict.fromkeys(DEFAULT_EVENTS, "coped")

@@ -27,7 +27,8 @@ def run(tmp_path, pytestconfig):
         for name, text in modules.items():
             (tmp_path / "tests" / name).parent.mkdir(parents=True, exist_ok=True)
             (tmp_path / "tests" / name).write_text("import pytest\n" + textwrap.dedent(text))
-        plugins = ["tests.selection", "tests.support.retries", "tests.mutants.verdict", "pytest_timeout"]
+        plugins = ["tests.selection", "tests.support.retries", "tests.support.sampling"]
+        plugins += ["tests.mutants.verdict", "pytest_timeout"]
         command = [sys.executable, "-P", "-m", "pytest", "--disable-plugin-autoload", "-q"]
         environment = {"PYTHONPATH": str(ROOT), FAILURES_VARIABLE: str(tmp_path / "failures")}
         return subprocess.run(
@@ -233,6 +234,49 @@ def test_the_first_half_runs_only_the_first_case_of_an_exhaustive_table(run):
     )
     assert basic == ["table[1-x]", "plain"]
     assert rest == ["table[1-y]", "table[2-x]", "table[2-y]"]
+
+
+def test_a_sample_covers_each_value_and_function_and_the_next_tier_runs_all_cases(run):
+    modules = {
+        "test_x.py": """
+            from tests.selection import default_cases
+            @pytest.mark.sampled("a", "b.real")
+            @pytest.mark.parametrize("b", default_cases(range(6), 0))
+            @pytest.mark.parametrize("a", default_cases("uvwxyz", "u"))
+            def test_table(a, b): pass
+            @pytest.mark.sampled(count=3, others="full")
+            @pytest.mark.parametrize("a", range(20))
+            def test_gate(a): pass
+        """,
+        "test_y.py": """
+            pytestmark = [pytest.mark.full, pytest.mark.sampled]
+            @pytest.mark.parametrize("a", range(20))
+            def test_wide(a): pass
+            @pytest.mark.parametrize("a", [7])
+            def test_narrow(a): pass
+        """,
+    }
+
+    def cases(*options):
+        found = {}
+        for function, case in re.findall(r"::test_(\w+)\[(.*)]", run(modules, "--collect-only", *options)):
+            found.setdefault(function, set()).add(case)
+        return found
+
+    gate, full, soak = cases(), cases("--full"), cases("--soak")
+    assert gate["table"] == {"u-0"} <= full["table"]
+    assert sorted("".join(full["table"]).replace("-", "")) == list("012345uvwxyz")
+    assert full["wide"] == full["narrow"] == {"7"}
+    assert [len(each) for each in (gate["gate"], full["gate"], soak["table"], soak["wide"])] == [
+        3,
+        20,
+        36,
+        20,
+    ]
+    assert cases("--full", "-k", "table and not 5")["table"] == {
+        one for one in full["table"] if "5" not in one
+    }
+    assert cases("--full", "--seed=1")["table"] != full["table"]
 
 
 def test_the_basic_tests_need_nothing_that_is_not_installed(run):

@@ -75,7 +75,7 @@ RELEASES = (
 )
 """Before changing a stored format, add the last commit that writes the old one."""
 LATEST = RELEASES[-1]
-"""The release whose programs must keep working. The gate opens its data; that of the others needs --full."""
+"""The release whose programs must keep working. The gate opens its data, and --full that of the others."""
 WITH_POLICY = replace(VERSION_1_0, commit="00680abf")
 """Adds record level 7 and new documents to 1.0. Only these additions are tested."""
 WITH_REGIONS = replace(VERSION_1_2, commit="565c6dc1")

@@ -88,6 +88,7 @@ def patch_and_stop(released, pool, options="", security_version=1):
     pool.hold_ports()
 
 
+@pytest.mark.sampled(count=2)
 def test_a_patched_pool_opens_and_its_key_works(release, released, pool, plain):
     patch_and_stop(released, pool, "--testing" if release.has_cloud else "")  # confirms a patch sooner
     assert MOVED in plain("mhsm up").stderr

@@ -51,21 +51,26 @@ pytestmark = [
     pytest.mark.pool,
     pytest.mark.slow,
     pytest.mark.independent(by="created"),
+    pytest.mark.sampled("created.release", "created.seal"),
     pytest.mark.timeout(1200),
 ]
 
 KINDS = [PoolKind(release, seal) for release in RELEASES for seal in ("attended", "platform")]
 BY_DEFAULT = PoolKind(LATEST, "platform")
-"""The other pools need --full."""
+"""--full adds one pool of each other release, and --soak the remaining pools."""
 
 
-def pools(wanted: Callable[[PoolKind], bool]) -> pytest.MarkDecorator:
+def pools(wanted: Callable[[PoolKind], bool], others: Any = pytest.mark.full) -> pytest.MarkDecorator:
     """Run a test on some of the stored pools."""
     chosen = [
-        pytest.param(kind, id=str(kind), marks=[] if kind == BY_DEFAULT else [pytest.mark.full])
+        pytest.param(kind, id=str(kind), marks=[] if kind == BY_DEFAULT else [others])
         for kind in filter(wanted, KINDS)
     ]
     return pytest.mark.parametrize("created", chosen, indirect=True, scope="module")
+
+
+def has_test_controls(kind: PoolKind) -> bool:
+    return kind.release.has_cloud and kind.seal == "platform"
 
 
 all_pools = pools(lambda _: True)
@@ -73,7 +78,7 @@ attended_pools = pools(lambda kind: kind.seal == "attended")
 platform_pools = pools(lambda kind: kind.seal == "platform")
 pools_with_vaults = pools(lambda kind: kind.release.has_vaults)
 pools_with_cloud = pools(lambda kind: kind.release.has_cloud)
-pools_with_test_controls = pools(lambda kind: kind.release.has_cloud and kind.seal == "platform")
+pools_with_test_controls = pools(has_test_controls)
 """These also have resource groups and a second Managed HSM."""
 pools_with_documents = pools(lambda kind: kind.release.has_documents and kind.seal == "platform")
 DAY_SECONDS = 86_400
@@ -252,7 +257,7 @@ def test_blobs_are_unchanged(control_plane: shop.ControlPlane) -> None:
 
 
 @pytest.mark.full
-@pools_with_test_controls
+@pools(has_test_controls, others=pytest.mark.soak)  # with this test, a pool's whole group needs two slots
 @pytest.mark.pool(count=2)
 def test_a_deleted_managed_hsm_recovers_with_its_keys(stored: StoredPool) -> None:
     before, cloud = stored.content["resources"], Cloud(stored.data)

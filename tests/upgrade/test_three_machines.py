@@ -24,6 +24,7 @@ def files_in(directory: Path) -> dict[Path, tuple[int, int]]:
     return {path: (path.stat().st_size, path.stat().st_mtime_ns) for path in directory.rglob("*")}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("release", [WITH_VAULTS, VERSION_1_9], ids=lambda release: release.commit)
 def test_an_older_pool_is_upgraded_only_as_a_whole(
     program_of: Callable[[Release], Program], tmp_path: Path, release: Release
@@ -64,6 +65,7 @@ def test_an_older_pool_is_upgraded_only_as_a_whole(
         CURRENT.commands(*down, home=tmp_path)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("source", ["identity", "image"])
 def test_an_upgraded_pool_of_1_4_rejects_old_copies(program_of, tmp_path, source):
     """G1: copies that were made before the upgrade carry no evidence that the node has run."""

@@ -159,6 +159,7 @@ def test_a_restore_killed_before_commit_can_be_retried_or_cancelled(
         assert contents(user) == (at_backup if then == "repeated" else changed)
 
 
+@pytest.mark.sampled("phase", "victims")
 @pytest.mark.parametrize(
     ("phase", "victims"),
     [

@@ -80,6 +80,7 @@ def fingerprint(directory):
     return {path: (path.stat().st_ctime_ns, path.stat().st_size) for path in directory.rglob("*")}
 
 
+@pytest.mark.sampled("fault")
 @pytest.mark.parametrize(("fault", "version"), CASES)
 def test_the_newest_disk_has_every_acknowledged_write(tmp_path, officers, monkeypatch, fault, version):
     with ExitStack() as stack:
@@ -142,6 +143,7 @@ def assert_no_secret(directory, secrets, shares):
 
 
 @pytest.mark.needs("etcdctl")
+@pytest.mark.sampled(count=2)
 @pytest.mark.parametrize("version", [pytest.param(v, marks=OTHER_ETCD) for v in ("3.4", "3.5", "3.6", "3.7")])
 def test_the_files_yield_what_etcd_serves(make_pool, tmp_path, seed, version):
     """Across overwrites, deletions, large values, several log segments, and a snapshot file."""

@@ -181,6 +181,7 @@ def test_unlock(participants: Participants, seed: int, name: str) -> None:
     participants.pool.await_states(["SERVING"] * 3)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", ["verify", "rotate-shares", "new-generation"])
 def test_killed_ceremonies_do_not_affect_a_serving_pool(participants: Participants, name: str) -> None:
     """G1, G4: keys are served throughout, and the current domain stays current."""
@@ -210,6 +211,7 @@ class LastStep:
     new_file: bytes
 
 
+@pytest.mark.sampled("name", "moment", "victim")
 @pytest.mark.parametrize(
     ("name", "moment", "victim"),
     [

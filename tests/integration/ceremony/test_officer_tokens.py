@@ -102,6 +102,7 @@ def test_three_tokens_activate_and_two_unlock_and_recover(admin, tmp_path, imple
     assert files_with_a_pin(tmp_path, officers) == [str(tmp_path / "planted")]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("implementation", ["softhsm", "nss"])
 def test_a_token_and_a_file_are_a_quorum(admin, tmp_path, implementation):
     card = OfficerMachine(tmp_path / "card", implementation)

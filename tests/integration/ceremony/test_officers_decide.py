@@ -247,6 +247,7 @@ def test_a_second_region_gives_the_principal_nothing(make_api_pool, officers, ot
 @pytest.mark.full
 @pytest.mark.pool(count=2)
 @pytest.mark.timeout(600)
+@pytest.mark.sampled
 @pytest.mark.parametrize("method", ["PATCH", "PUT"])
 def test_adding_and_removing_a_region_gives_the_principal_nothing(
     make_pool, officers, other_officers, tmp_path, seed, method

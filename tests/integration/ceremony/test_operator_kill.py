@@ -161,6 +161,7 @@ def test_activation_survives_a_kill_at_every_command_step(
     pool.down()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("verb", ["verify", "rotate-shares", "new-generation"])
 def test_a_ceremony_whose_start_was_killed_can_be_cancelled_and_restarted(
     workspace: Workspace, verb: str

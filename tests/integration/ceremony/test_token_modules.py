@@ -136,6 +136,7 @@ def expected_operations(command, form, position, share):
     return ["decrypt"] if share == "damaged" else OPERATIONS[command]
 
 
+@pytest.mark.sampled("kind", "command", "form", "position", "share", count=80)
 @pytest.mark.parametrize(("kind", "command", "form", "position", "share"), list(cells()))
 def test_the_verdict_and_the_number_of_operations(
     request, monkeypatch, prepare, officers, kind, command, form, position, share

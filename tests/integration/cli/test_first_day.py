@@ -201,6 +201,7 @@ def test_a_demo_that_is_interrupted_before_its_pool_runs_leaves_no_process(
 
 @pytest.mark.full
 @pytest.mark.usefixtures("endless_start")
+@pytest.mark.sampled("module", "keep")
 @pytest.mark.parametrize("keep", [False, True])
 @pytest.mark.parametrize(("module", "pool"), [("demo", "pool"), ("rehearsal", "pool-a")])
 def test_a_demo_that_is_killed_leaves_no_process_and_no_temporary_file(

@@ -83,6 +83,7 @@ def active_pool(make_pool: Callable[..., RunningPool]) -> RunningPool:
 
 @pytest.mark.pool
 @pytest.mark.slow
+@pytest.mark.sampled("kind", "steps")
 @pytest.mark.parametrize(
     ("kind", "down", "steps"),
     [
@@ -116,6 +117,7 @@ def test_operator_commands_work_without_one_partition(
 @pytest.mark.pool
 @pytest.mark.slow
 @pytest.mark.full
+@pytest.mark.sampled
 @pytest.mark.parametrize("down", range(3))
 def test_a_pool_is_activated_and_unlocked_without_one_partition(
     make_pool: Callable[..., RunningPool],

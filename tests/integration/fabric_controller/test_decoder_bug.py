@@ -19,6 +19,7 @@ from tests.support.running_pool import mhsm, until
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full, pytest.mark.timeout(600)]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("serving", [1, 0])
 def test_a_patch_repairs_partitions_that_cannot_read_a_record(make_pool, tmp_path, serving):
     pool = make_pool(attended=False, options=("--activate", "--testing"))

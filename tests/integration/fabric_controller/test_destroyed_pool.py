@@ -27,6 +27,7 @@ def faulty_sources(home: Path) -> Path:
     return sources
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("attended", [False, True], ids=["unattended", "attended"])
 def test_up_and_status_fail_and_the_guide_recovers_the_keys(tmp_path, request, attended):
     pool = RunningPool(tmp_path / "pool", attended=attended, options=("--activate", "--testing"))

@@ -70,6 +70,7 @@ def stock_client_under_load(pool):
     assert set(results.result()) == {hmac.digest(KEY, DIGEST, "sha256")}
 
 
+@pytest.mark.sampled(count=2)
 @pytest.mark.parametrize(
     ("change", "reason", "report"),
     [

@@ -86,6 +86,7 @@ def patch_canary(pool, *release_options):
     return mhsm_fabric(pool, "patch", str(release(pool.directory, *release_options)), "--partition", "2")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "bug",
     [(SEALING, "_pad(body), binding)", "_pad(body), binding[1:])"), (CODEC, "int(payload.origin)", "99")],

@@ -225,6 +225,7 @@ BAD_IMAGES = {
 """One does not start at all; the other gets the pool's keys but exits before it serves."""
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("fault", BAD_IMAGES)
 @pytest.mark.full
 def test_broken_firmware_is_rolled_back_and_the_roll_out_stops(

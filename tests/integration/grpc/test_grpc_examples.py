@@ -113,6 +113,7 @@ def test_a_slow_call_is_sent_only_once(examples, patchable, language):
     assert len(times) == 1
 
 
+@pytest.mark.sampled("language", "paused")
 @pytest.mark.parametrize("language", LANGUAGES)
 @pytest.mark.parametrize("paused", range(3))
 def test_a_paused_partition_does_not_stop_the_signatures(examples, patchable, language, paused):

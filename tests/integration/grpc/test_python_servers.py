@@ -43,6 +43,7 @@ COMMANDS = {
 }
 
 
+@pytest.mark.sampled(count=5)
 @pytest.mark.parametrize("name", default_cases(COMMANDS, "gunicorn-gevent"))
 def test_a_worker_fails_over_and_applies_each_write_once(
     pool: RunningPool, tmp_path: Path, name: str

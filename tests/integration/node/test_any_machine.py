@@ -90,6 +90,7 @@ def assert_programs_outlast(site, fault, has_settled):
                 assert oldest_token(new()) > began + TOKEN_SECONDS
 
 
+@pytest.mark.sampled("fault")
 @pytest.mark.parametrize(
     ("fault", "machine"), [("off", 0), ("off", 1), ("off", 2), ("drained", 0), ("isolated", 0)]
 )
@@ -102,6 +103,7 @@ def test_programs_sign_in_and_sign_without_the_first_address_of_the_name(site, f
 
 
 @pytest.mark.needs("haproxy")
+@pytest.mark.sampled
 @pytest.mark.parametrize("machine", ALL)
 def test_the_load_balancer_avoids_a_machine_that_drops_packets(site, machine):
     if not HAPROXY.exists():

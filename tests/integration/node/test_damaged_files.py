@@ -103,6 +103,7 @@ def test_reissued_files(stopped):
 
 
 @pytest.mark.full
+@pytest.mark.sampled(count=2)
 @pytest.mark.parametrize(
     ("index", "name", "way", "reported"),
     [
@@ -316,6 +317,7 @@ def read_everything(directory):
 
 
 @pytest.mark.full
+@pytest.mark.sampled
 @pytest.mark.parametrize("way", WAYS)
 def test_every_file(filled, tmp_path, capsys, way):
     if not (filled.directory / "nodes/1/admission.json").exists():

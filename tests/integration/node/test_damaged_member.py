@@ -130,6 +130,7 @@ def await_verdict(machines):
     return until(verdict, 60, machines.status)
 
 
+@pytest.mark.sampled("etcd", count=3)
 @pytest.mark.parametrize(("etcd", "moment", "target", "way"), CASES)
 def test_damage_costs_at_most_one_member(machines_with, etcd, moment, target, way):
     with machines_with(etcd) as machines, machines.checking_writes():
@@ -153,6 +154,7 @@ def test_damage_costs_at_most_one_member(machines_with, etcd, moment, target, wa
 
 
 @pytest.mark.full
+@pytest.mark.sampled
 @pytest.mark.parametrize("etcd", ETCD_VERSIONS)
 def test_a_member_starts_with_a_torn_last_record(machines_with, etcd):
     with machines_with(etcd) as machines, machines.checking_writes():

@@ -92,6 +92,7 @@ def machine(tmp_path):
     machine.disk.unmount()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("place", ["new directory", "mount point"])
 def test_cuts_during_creation_and_activation(machine, place):
     prefix = "pool/"

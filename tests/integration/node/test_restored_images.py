@@ -12,6 +12,7 @@ from tests.support.running_pool import until
 pytestmark = [pytest.mark.pool, pytest.mark.full, pytest.mark.timeout(900)]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("is_running", "first_to_start"), [(False, (2,)), (True, (0, 1))], ids=["stopped", "running"]
 )

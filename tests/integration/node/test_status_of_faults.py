@@ -91,6 +91,7 @@ def machines(started):
     return started
 
 
+@pytest.mark.sampled("host", "name")
 @pytest.mark.parametrize(("host", "name"), PROCESSES)
 def test_a_stopped_process_is_named(machines, host, name):
     """The process is paused, because a killed one is restarted at once."""
@@ -102,6 +103,7 @@ def test_a_stopped_process_is_named(machines, host, name):
         os.kill(process_id, signal.SIGCONT)
 
 
+@pytest.mark.sampled("host", "offset")
 @pytest.mark.parametrize("host", ALL)
 @pytest.mark.parametrize("offset", PORTS)
 def test_a_blocked_port_is_named(machines, host, offset):
@@ -116,6 +118,7 @@ def test_a_blocked_port_is_named(machines, host, offset):
         machines.run(f"ip rule delete {rule}", host)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("sender", "receiver"), list(itertools.combinations(ALL, 2)))
 def test_a_cut_link_is_named(machines, sender, receiver):
     machines.hosts.cut(sender, receiver)

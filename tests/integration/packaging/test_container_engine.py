@@ -131,6 +131,7 @@ def test_the_quick_start_serves_the_host_and_keeps_its_data(engine: Engine, tmp_
     assert engine.run(*APP, variables=only_this_ca).stdout == "hello, run 3\n"
 
 
+@pytest.mark.sampled("shared_engine", "option")
 @pytest.mark.parametrize(
     ("option", "cause"),
     [("--env=MHSM_CLIENT_SECRET=short", "MHSM_CLIENT_SECRET"), ("--volume=/dev/null:/usr/bin/etcd", "etcd")],
@@ -144,6 +145,7 @@ def test_a_failed_start_is_reported_in_a_few_lines(engine: Engine, option: str, 
     assert len(result.stderr.splitlines()) <= 6, result.stderr
 
 
+@pytest.mark.sampled("shared_engine", "user")
 @pytest.mark.parametrize("user", ["0", "1234"])
 def test_a_program_in_the_container_cannot_reach_azure(engine: Engine, tmp_path: Path, user: str) -> None:
     """The stand-in for Azure is on the engine's host."""
@@ -174,6 +176,7 @@ def test_a_program_in_the_container_cannot_reach_azure(engine: Engine, tmp_path:
 
 
 @pytest.mark.needs("go")
+@pytest.mark.sampled("shared_engine", "user")
 @pytest.mark.parametrize("user", ["0", "1234"])
 def test_the_guard_decides_by_address_in_the_container(
     engine: Engine, tmp_path: Path, seed: int, user: str
@@ -322,6 +325,7 @@ class Ready {
 
 
 @pytest.mark.needs("java")
+@pytest.mark.sampled
 def test_testcontainers_serves_python_and_java(engine: Engine, tmp_path: Path) -> None:
     (tmp_path / "Ready.java").write_text(_JAVA)
     java = (shutil.which("java"), tmp_path / "Ready.java")
@@ -439,6 +443,7 @@ GRPC_OPTIONS = (
 )
 
 
+@pytest.mark.sampled
 def test_the_grpc_recipe_works_on_a_volume_of_release_1_0(engine: Engine, tmp_path: Path) -> None:
     try:
         tree = unpack(VERSION_1_0, tmp_path).tree
@@ -455,22 +460,26 @@ def test_the_grpc_recipe_works_on_a_volume_of_release_1_0(engine: Engine, tmp_pa
     assert re.fullmatch(r"[0-9a-f]{32}\n", follow(engine, GRPC_RECIPE, tmp_path / "host"))
 
 
+@pytest.mark.sampled
 def test_the_ceremony_recipe_recovers_a_key_in_a_second_container(engine: Engine, tmp_path: Path) -> None:
     follow(engine, "A ceremony with your own officers", tmp_path)
     engine.await_health("recovered")
     assert "signer" in engine.docker("exec", "recovered", "mhsm", "key", "list")
 
 
+@pytest.mark.sampled
 def test_the_failover_recipe_passes(engine: Engine, tmp_path: Path) -> None:
     assert "1 passed" in follow(engine, "A test that kills a partition", tmp_path)
 
 
+@pytest.mark.sampled
 def test_the_default_grpc_port_yields_to_a_port_that_the_user_chose(engine: Engine) -> None:
     start(engine, "--env=MHSM_PORT=8451")
     assert "set MHSM_GRPC_PORT" in engine.log("mhsm")
 
 
 @pytest.mark.needs("grpc")
+@pytest.mark.sampled
 def test_no_grpc_call_from_the_host_fails_while_each_partition_is_killed(
     engine: Engine, tmp_path: Path
 ) -> None:

@@ -53,6 +53,7 @@ def engine(shared_engine):
 
 
 @pytest.mark.timeout(1800)
+@pytest.mark.sampled
 @pytest.mark.parametrize(("ending", "is_patched"), [("stop", True), ("kill", False)])
 def test_a_volume_of_release_1_8_opens_whole(engine, ending, is_patched):
     def start(image):

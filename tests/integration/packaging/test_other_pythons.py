@@ -68,6 +68,7 @@ def check_hardened_pool(layout):
     assert "disabled_hardening" not in status
 
 
+@pytest.mark.sampled(count=2)
 @pytest.mark.parametrize("name", LAYOUTS)
 def test_an_imitated_layout_runs_a_hardened_pool(layout, name):
     getattr(layout, name)()

@@ -103,6 +103,7 @@ def test_a_reset_undoes_the_change(project, kind):
     assert "reused a pool" in message
 
 
+@pytest.mark.sampled(count=3)
 @pytest.mark.parametrize(
     ("kind", "reason"),
     [

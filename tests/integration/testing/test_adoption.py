@@ -141,6 +141,7 @@ def test_all_clocks(project, plugin):
 
 
 @pytest.mark.full
+@pytest.mark.sampled("plugin", "proxy")
 @pytest.mark.parametrize(("plugin", "proxy"), [("full", True), ("full", False), ("light", True)])
 def test_vcr(project, plugin, proxy):
     (project.directory / "cassette.py").write_text(recipe("import vcr") + WITH_CASSETTE)
@@ -148,6 +149,7 @@ def test_vcr(project, plugin, proxy):
 
 
 @pytest.mark.full
+@pytest.mark.sampled("plugin", "option")
 @pytest.mark.parametrize("plugin", PLUGINS)
 @pytest.mark.parametrize("option", ["mhsm_client_id", "mhsm_client_secret"])
 def test_an_invalid_client_option_is_named_without_its_value(project, plugin, option):
@@ -198,6 +200,7 @@ def tox(project):
 @pytest.mark.full
 @pytest.mark.needs("wheels")
 @pytest.mark.usefixtures("own_pool")
+@pytest.mark.sampled
 @pytest.mark.parametrize("plugin", PLUGINS)
 def test_under_tox(project, tox, plugin):
     project.machine.run(*tox, "-e", plugin, "--notest")

@@ -179,6 +179,7 @@ def end_work(pool, case):
         (pool.directory / "fabric/status.json").touch()  # as a running controller does
 
 
+@pytest.mark.sampled(count=15, others="full")
 @pytest.mark.parametrize(
     "case",
     [

@@ -160,6 +160,7 @@ def test_a_sample(parent, seed):
 
 @pytest.mark.full
 @pytest.mark.independent
+@pytest.mark.sampled("case.site", "case.procedure", "case.count")
 @pytest.mark.parametrize("case", CASES, ids=str)
 def test_a_procedure(parent, case, seed):
     run_case(parent, case, seed)
@@ -167,6 +168,7 @@ def test_a_procedure(parent, case, seed):
 
 @pytest.mark.full
 @pytest.mark.independent
+@pytest.mark.sampled
 @pytest.mark.parametrize("procedure", [*PROCEDURES, *AT_ONE_NODE])
 def test_the_controller_repairs_one_node(parent, procedure, seed):
     case = Case("OneMachine", procedure, 1)

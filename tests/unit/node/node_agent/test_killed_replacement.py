@@ -100,6 +100,7 @@ def run_agent(settings, *, as_root, killed_at=None):
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(others="full")
 @pytest.mark.parametrize("machine_restarts", [False, pytest.param(True, marks=pytest.mark.full)])
 @pytest.mark.parametrize(
     ("place", "as_root"),
