@@ -13,6 +13,7 @@ import argparse
 import functools
 import inspect
 import json
+import math
 import os
 import random
 import re
@@ -153,7 +154,8 @@ def _is_later_case(item: pytest.Item) -> bool:
     return hasattr(item, "callspec") and any(item.callspec.indices.values())
 
 
-def _in_tier(item: pytest.Item) -> bool:
+def in_tier(item: pytest.Item) -> bool:
+    """Return whether a test's markers put it in the tier of this run."""
     config = item.config
     markers = {marker.name for marker in item.iter_markers()}
     if "exhaustive" in markers and _is_later_case(item):
@@ -187,12 +189,13 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     shards = _balance(_recorded_seconds(config), count) if count > 1 else {}
     selected, deselected = [], []
     for item in items:
-        is_wanted = _in_tier(item) or _is_named(item)
+        is_wanted = in_tier(item) or _is_named(item)
         runs = is_wanted and _shard_of(group_of(item), shards, count) == number
         (selected if runs else deselected).append(item)
     if deselected:
         config.hook.pytest_deselected(items=deselected)
-    items[:] = _long_groups_first(selected, shuffled=config.getoption("--shuffle") is not None)
+    recorded = _recorded_seconds(config) if config.getoption("--full") else Counter()
+    items[:] = _long_groups_first(selected, recorded, shuffled=config.getoption("--shuffle") is not None)
     if (output := getattr(config, "workeroutput", None)) is not None:
         output["deselected"] = len(deselected)
 
@@ -290,12 +293,15 @@ def _has_own_pool(item: pytest.Item) -> bool:
     return options.get("own", creates_pool and "count" not in options)
 
 
-def _long_groups_first(items: list[pytest.Item], *, shuffled: bool) -> list[pytest.Item]:
+def _long_groups_first(
+    items: list[pytest.Item], recorded: Counter[str], *, shuffled: bool
+) -> list[pytest.Item]:
     """Sort the short groups last, so that the test processes finish at about the same time.
 
     Groups with two pools come first: they block a second process, so the tests without pools should run
-    beside them. A group counts as long if it raises the timeout, or else if it has many tests. Tests with
-    their own pool run before the pool of their group starts, so that they need no second slot.
+    beside them. Groups without a ``recorded`` duration precede the others, because new tests fail most often.
+    Such a group counts as long if it raises the timeout, or else if it has many tests. Tests with their own
+    pool run before the pool of their group starts, so that they need no second slot.
     """
     pools = pools_by_group(items)
     groups: dict[str, list[pytest.Item]] = {}
@@ -306,7 +312,8 @@ def _long_groups_first(items: list[pytest.Item], *, shuffled: bool) -> list[pyte
         if shuffled:
             return (pools[group],)
         timeouts = [mark.args[0] for item in groups[group] for mark in item.iter_markers("timeout")]
-        return pools[group], max([_DEFAULT_TIMEOUT_SECONDS, *timeouts]), len(groups[group])
+        seconds = recorded.get(group, math.inf)
+        return pools[group], seconds, max([_DEFAULT_TIMEOUT_SECONDS, *timeouts]), len(groups[group])
 
     ordered = []
     for group in sorted(groups, key=weight, reverse=True):

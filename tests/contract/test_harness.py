@@ -107,7 +107,7 @@ def test_shards_are_balanced_by_recorded_duration(run, tmp_path):
         "".join(re.findall(r"test_(.).py::", run(modules, "--collect-only", "--full", "--shard", shard)))
         for shard in ("1/2", "2/2")
     ]
-    assert shards in (["ce", "abd"], ["c", "abde"])
+    assert shards in (["ec", "dba"], ["c", "edba"])  # new groups first, and then the longest
 
 
 @pytest.mark.parametrize(

@@ -13,6 +13,7 @@ import yaml
 
 from hsm_pool import __version__
 from tests.support.installed_package import git_repository
+from tests.support.run_record import RECORDS, append
 from tests.support.running_pool import ROOT
 
 pytestmark = [pytest.mark.slow, pytest.mark.full, pytest.mark.needs("release")]
@@ -33,6 +34,12 @@ def release(clone, *arguments, code=0):
     return ended.stderr
 
 
+def record_a_passing_run(clone):
+    commit = subprocess.check_output(["git", "rev-parse", "HEAD"], cwd=clone, text=True).strip()
+    run = clone / RECORDS / f"{commit}-0/0.jsonl"
+    append(run, expected=["a"], test="a", outcome="passed", group="a", seconds=1)
+
+
 @pytest.fixture(scope="module")
 def built(tmp_path_factory):
     directory = tmp_path_factory.mktemp("release")
@@ -40,6 +47,7 @@ def built(tmp_path_factory):
     subprocess.run(["git", "clone", "--quiet", git_repository(directory), clone], check=True)
     (clone / ".programs").symlink_to(ROOT / ".programs")
     (clone / "fabric_controller/untracked.key").touch()
+    record_a_passing_run(clone)
     release(clone, "build", TAG)
     return clone
 
@@ -74,6 +82,7 @@ def test_an_earlier_build_is_not_overwritten(built):
 
 def test_the_tag_must_match_the_version(built, tmp_path):
     subprocess.run(["git", "clone", "--quiet", built, tmp_path], check=True)
+    record_a_passing_run(tmp_path)
     assert f"the tag must be {TAG}" in release(tmp_path, "build", "v0.0.1", code=1)
     assert not (tmp_path / "dist").exists()
 
