@@ -52,7 +52,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption("--basic", action="store_true", help="run the fast tests and one test of each guarantee")
     group.addoption("--rest", action="store_true", help="run the tests of the gate that --basic leaves out")
     group.addoption("--full", action="store_true", help="run every test of a feature, with the full counts")
-    group.addoption("--soak", action="store_true", help="run the long chaos runs, mutants and schedules")
+    group.addoption("--soak", action="store_true", help="run whole tables, long chaos runs and mutants")
     group.addoption("--quick", action="store_true", help="leave out slow, chaos and mutant tests")
     group.addoption("--seed", type=int, default=DEFAULT_SEED, help="seed of all random inputs and samples")
     group.addoption("--shard", type=_shard, metavar="K/N", help="run part K of N of the selected tests")

@@ -11,6 +11,7 @@ jobs:
     with:
       tier: --full
       shards: "[1, 2, 3, 4]"
+      seed: ${{ github.run_number }} # each night runs another sample of the large tables
   shuffled-with-coverage:
     uses: ./.github/workflows/suite.yaml
     with:

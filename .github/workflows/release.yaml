@@ -9,18 +9,30 @@ on:
 permissions:
   contents: read
 jobs:
+  full:
+    uses: ./.github/workflows/suite.yaml
+    with:
+      tier: --full
+      shards: "[1, 2, 3, 4]"
   build:
+    needs: full
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     container:
       image: debian:trixie
       options: --privileged --init # the tests create namespaces
     steps:
-      - run: apt-get update && apt-get install --yes --no-install-recommends ca-certificates git
+      - run: apt-get update && apt-get install --yes --no-install-recommends ca-certificates git python3
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
+      - name: Combine the shards' results, which the build demands
+        uses: actions/download-artifact@v8
+        with:
+          pattern: results-*
+          merge-multiple: true
+          path: build/test-results
       - run: ./scripts/release build ${TAG:+"$TAG"}
         env:
           TAG: ${{ github.ref_type == 'tag' && github.ref_name || '' }}
@@ -38,12 +50,6 @@ jobs:
           name: site
           path: build/site
           if-no-files-found: error
-  full:
-    needs: build
-    uses: ./.github/workflows/suite.yaml
-    with:
-      tier: --full
-      shards: "[1, 2, 3, 4]"
   image:
     needs: build
     strategy:
@@ -69,7 +75,7 @@ jobs:
           path: dist/image
           if-no-files-found: error
   release:
-    needs: [full, image]
+    needs: image
     if: github.event_name == 'push'
     runs-on: ubuntu-24.04
     timeout-minutes: 20

@@ -11,6 +11,10 @@ on:
         description: the shard numbers from 1, as a JSON list
         type: string
         default: "[1]"
+      seed:
+        description: the seed of a tier's inputs and samples, if it is not the default
+        type: string
+        default: ""
       newest-python:
         description: use the newest Python for which all dependencies have wheels, instead of Debian's
         type: boolean
@@ -74,6 +78,12 @@ jobs:
           path: build/coverage
           if-no-files-found: error
       - if: inputs.tier != ''
-        run: ./scripts/test "$TIER" --shard "$SHARD" --slowest 1000
+        run: ./scripts/test "$TIER" --shard "$SHARD" --slowest 1000 ${SEED:+--seed "$SEED"}
         env:
           TIER: ${{ inputs.tier }}
+          SEED: ${{ inputs.seed }}
+      - if: inputs.tier == '--full' && !cancelled()
+        uses: actions/upload-artifact@v7
+        with:
+          name: results-${{ matrix.shard }}-${{ github.run_attempt }}
+          path: build/test-results

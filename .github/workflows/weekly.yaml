@@ -10,4 +10,4 @@ jobs:
     uses: ./.github/workflows/suite.yaml
     with:
       tier: --soak
-      shards: "[1, 2, 3, 4, 5, 6, 7, 8]"
+      shards: "[1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12]"

@@ -50,8 +50,11 @@ def assert_succeeded(output: str, kinds: tuple[str, ...]) -> None:
         assert f"checked: disk recovered with a {state}" in output
 
 
-def test_a_sample_of_histories_passes(seed: int) -> None:
-    assert_succeeded(search("--seed", seed, "--histories", 50), FREQUENT)
+def test_a_sample_of_histories_passes(seed: int, full: bool) -> None:
+    output = search("--seed", seed, "--histories", 50 if full else 12)
+    assert "ok: create" in output and "checked: rejected step changed nothing" in output
+    if full:
+        assert_succeeded(output, FREQUENT)
 
 
 def test_the_histories_that_once_failed_pass() -> None:

@@ -134,6 +134,7 @@ _CHOICES = [
 ]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("choices", "has_files", "payment"), _CHOICES, ids=["default", "strict", "lenient"])
 def test_the_settings_of_1_9_convert_to_the_same_facts(program_of, tmp_path, choices, has_files, payment):
     payment = None if payment is None else settings.PaymentSettings("127.0.0.1:1", "127.0.0.1:2", *payment)

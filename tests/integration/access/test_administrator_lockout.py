@@ -89,6 +89,7 @@ def test_g2_a_provisional_token_works_only_while_the_administrator_has_its_role(
 @pytest.mark.pool
 @pytest.mark.slow
 @pytest.mark.full
+@pytest.mark.independent
 def test_g2_a_locked_out_administrator_gains_nothing_in_an_outage_or_after_it(tmp_path):
     with ExitStack() as stack:
         site = Site(CURRENT, tmp_path, stack)

@@ -100,6 +100,7 @@ def test_on_three_machines(tmp_path):
 
 
 @pytest.mark.full
+@pytest.mark.sampled
 @pytest.mark.parametrize("is_in_pool", [False, True])
 def test_after_a_recovery(make_pool, tmp_path, is_in_pool):
     issuer = FileIssuer(tmp_path / "private")
@@ -152,6 +153,7 @@ def test_as_an_ordinary_user(tmp_path):
 
 
 @pytest.mark.full
+@pytest.mark.sampled
 @pytest.mark.parametrize("address", ["127.0.0.1", "127.0.0.2"], ids=["loopback", "remote"])
 def test_a_replaced_ca_file_applies_and_a_failed_fetch_shows_its_reason(make_pool, tmp_path, address):
     home = tmp_path / "private/ca"

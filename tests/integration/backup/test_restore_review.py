@@ -352,6 +352,7 @@ def test_an_azure_job_has_the_same_exceptions_as_details_and_notices(lost, new, 
 
 @pytest.mark.pool
 @pytest.mark.full
+@pytest.mark.independent
 def test_the_printed_command_turns_on_purge_protection_in_a_running_pool(lost, make_pool, officers):
     pool = make_pool()
     shutil.copy(lost.directory / "policy/admission-policy.json", pool.directory / "policy")

@@ -308,6 +308,7 @@ def test_the_officers_command_signs_the_roots_that_it_verified(people, tmp_path,
 
 @pytest.mark.full
 @pytest.mark.pool
+@pytest.mark.independent
 def test_the_development_officers_approve_an_activation_and_an_unlock(make_pool):
     pool = make_pool(attended=True, options=("--activate",))
     pool.kill_everything()
@@ -322,6 +323,7 @@ def test_the_development_officers_approve_an_activation_and_an_unlock(make_pool)
 
 @pytest.mark.full
 @pytest.mark.pool
+@pytest.mark.independent
 def test_the_largest_result_is_stored_queried_and_verified(make_pool, tmp_path):
     """Ten officers replace ten others, and each certificate has nearly the largest allowed size."""
     keys = [rsa.generate_private_key(65537, 4096) for _ in range(OFFICERS_MAX)]

@@ -147,6 +147,7 @@ def test_activation(make_pool: Callable[..., RunningPool], officers: list[TestOf
     participants.pool.down()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", ["recovery", "restore-blob"])
 def test_recovery_in_a_new_pool(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer], name: str

@@ -61,6 +61,7 @@ def files_with_a_pin(directory: Path, officers: list[OfficerMachine]) -> list[st
     return subprocess.run(search, input=pins, capture_output=True, text=True, check=False).stdout.split()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("implementation", ["softhsm", "nss"])
 def test_three_tokens_activate_and_two_unlock_and_recover(admin, tmp_path, implementation):
     officers = [OfficerMachine(tmp_path / f"officer-{number}", implementation) for number in (1, 2, 3)]

@@ -313,6 +313,7 @@ def test_the_printed_commands_announce_cancel_and_complete_a_rescue(
 
 @pytest.mark.full
 @pytest.mark.pool
+@pytest.mark.independent
 def test_the_wait_continues_across_restarts(make_pool, officers, other_officers):
     pool = make_pool(attended=True, options=("--testing",))
     pool.activate(officers, 2)

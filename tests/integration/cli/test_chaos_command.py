@@ -39,6 +39,7 @@ def chaos(*arguments: str, cwd: Path) -> subprocess.CompletedProcess[str]:
     )
 
 
+@pytest.mark.sampled(count=10, others="full")
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [

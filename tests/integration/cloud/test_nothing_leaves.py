@@ -107,6 +107,7 @@ def test_every_client_route_destination_and_port(tmp_path, seed, user, prefix, l
 
 @pytest.mark.full
 @pytest.mark.timeout(600)
+@pytest.mark.sampled("user", "prefix", "options")
 @pytest.mark.parametrize("user", ["ordinary", pytest.param("root", marks=needs_mounts)])
 @pytest.mark.parametrize(
     ("prefix", "options", "expected"),

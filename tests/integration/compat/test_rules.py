@@ -67,6 +67,7 @@ def test_the_mistake_fails_if_its_rule_is_enforced(azure: Azure, case: Case) -> 
 
 
 @each_case
+@pytest.mark.sampled(count=15, others="full")
 @pytest.mark.parametrize("strict", [False, True], ids=["no-strict", "strict"])
 def test_the_corrected_program_passes_without_a_finding(
     azure: Azure, case: Case, strict: bool, monkeypatch: pytest.MonkeyPatch

@@ -173,6 +173,7 @@ def start_with_metrics(machines):
 
 
 @pytest.mark.pool
+@pytest.mark.independent
 def test_prometheus_reports_a_dead_member_and_then_a_lost_quorum(tmp_path):
     with LoopbackMachines(tmp_path) as machines:
         machines.run("mhsm firmware new-repository --output firmware --keys-output firmware-keys")

@@ -109,6 +109,7 @@ def test_a_hidden_partition_can_be_killed_and_restarts(unit):
     unit.mhsm_with_hidepid("status")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("command", ["kill --signal KILL --kill-whom main", "restart"])
 def test_the_pool_returns_with_its_keys(unit, command):
     partitions = unit.await_serving()

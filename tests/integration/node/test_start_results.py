@@ -25,6 +25,7 @@ def test_a_pause_is_held_until_the_process_is_resumed_in_any_way(pool):
     assert pool.up()["states"] == ["SERVING"] * 3
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("damage", [os.unlink, lambda file: os.truncate(file, 40)])
 def test_up_succeeds_after_the_connection_file_of_a_running_pool_is_lost(pool, damage):
     damage(pool.directory / "connection.json")

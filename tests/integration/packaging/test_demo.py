@@ -17,7 +17,7 @@ from hsm_pool.tools.harness.attended_pool import AttendedPool
 from tests.support import tutorials
 from tests.support.running_pool import ROOT
 
-pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full, pytest.mark.timeout(300)]
 
 
 def test_the_demo_succeeds_and_its_output_matches_the_docs() -> None:
@@ -67,7 +67,6 @@ def failed_demo(monkeypatch, capsys):
     return summary, output
 
 
-@pytest.mark.full
 def test_the_demo_fails_if_the_patch_does(tmp_path, monkeypatch, capsys):
     for package in ("hsm_pool", "security_domain", "proto/gen/mhsm"):
         shutil.copytree(ROOT / package, tmp_path / package, ignore=shutil.ignore_patterns("__pycache__"))
@@ -84,7 +83,6 @@ def test_the_demo_fails_if_the_patch_does(tmp_path, monkeypatch, capsys):
     assert re.search(r"demo: mhsm fabric patch: .*halted", output.err), output.err
 
 
-@pytest.mark.full
 def test_the_demo_fails_if_the_recovery_loses_a_key(monkeypatch, capsys):
     restore = AttendedPool.restore
 

@@ -490,6 +490,7 @@ def controls() -> set[Any]:
     return set()
 
 
+@pytest.mark.sampled(count=40, others="full")
 @pytest.mark.parametrize("row", FIELDS, ids=lambda row: f"{row.verdict}-{row.request}-{row.field}")
 def test_a_restriction_is_enforced_or_rejected(row: Row, new_scenario, controls) -> None:
     scenario = new_scenario()

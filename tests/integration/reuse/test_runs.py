@@ -89,6 +89,7 @@ def project(tmp_path_factory):
     project.remove_pools()
 
 
+@pytest.mark.sampled(count=6)
 @pytest.mark.parametrize(
     "kind",
     [

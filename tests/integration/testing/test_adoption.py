@@ -131,6 +131,7 @@ def test_two_clocks(project):
 
 
 @pytest.mark.full
+@pytest.mark.sampled
 @pytest.mark.parametrize("plugin", PLUGINS)
 def test_all_clocks(project, plugin):
     ended = project.run(
@@ -160,6 +161,7 @@ def test_an_invalid_client_option_is_named_without_its_value(project, plugin, op
 
 @pytest.mark.full
 @pytest.mark.usefixtures("own_pool")
+@pytest.mark.sampled
 @pytest.mark.parametrize("plugin", PLUGINS)
 def test_a_start_and_chaos_under_a_frozen_clock(project, plugin):
     ended = project.run(plugin, "-k=chaos", "-omhsm_proxy=false", clocks=["freezegun-past-frozen"])

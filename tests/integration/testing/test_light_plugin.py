@@ -165,6 +165,7 @@ def test_a_directory_as_mhsm_executable_is_named_as_such(machine, tmp_path):
 
 @pytest.mark.pool
 @pytest.mark.full
+@pytest.mark.sampled
 @pytest.mark.parametrize("options", [[], ["--mhsm-proxy"], ["--mhsm-access-report"]], ids=str)
 def test_the_death_of_the_server_fails_the_tests_and_stops_the_pool(machine, tmp_path, options):
     (tmp_path / "test_app.py").write_text(KILLS_THE_SERVER)
@@ -176,6 +177,7 @@ def test_the_death_of_the_server_fails_the_tests_and_stops_the_pool(machine, tmp
 
 @pytest.mark.pool
 @pytest.mark.full
+@pytest.mark.sampled("workers", "options")
 @pytest.mark.parametrize("workers", ["-n0", "-n1"])
 @pytest.mark.parametrize("options", [[], ["--mhsm-access-report"]], ids=str)
 def test_a_run_fails_if_its_last_results_are_lost(machine, tmp_path, workers, options):

@@ -119,6 +119,7 @@ def test_the_replacement_of_a_crashed_worker_starts_from_the_seeded_state(machin
 
 @pytest.mark.pool
 @pytest.mark.full
+@pytest.mark.sampled
 @pytest.mark.parametrize("options", [[], ["--mhsm-proxy"]], ids=str)
 def test_the_logs_are_kept_if_only_the_last_teardown_fails(machine, project, options):
     (project / "test_app.py").write_text(FAILED_TEARDOWN)
@@ -151,6 +152,7 @@ def test_nothing_is_imported_if_the_pool_does_not_start(machine, project, option
 
 @pytest.mark.pool
 @pytest.mark.full
+@pytest.mark.sampled(count=2)
 @pytest.mark.parametrize(
     ("victim", "number"),
     [

@@ -55,6 +55,7 @@ def machine(tmp_path_factory):
             machine.run(*MHSM, "down")
 
 
+@pytest.mark.sampled(count=2)
 @pytest.mark.parametrize(
     ("example", "hsm_role", "vault_role"),
     [

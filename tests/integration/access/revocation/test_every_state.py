@@ -56,6 +56,7 @@ def test_a_revocation_works_or_the_object_cannot_be_used(testing_api_pool, tmp_p
 
 @pytest.mark.full
 @pytest.mark.pool
+@pytest.mark.independent
 @pytest.mark.sampled
 @pytest.mark.parametrize("api", APIS)
 def test_every_revocation_works_while_partitions_run_different_firmware(make_pool, tmp_path, api):

@@ -322,6 +322,7 @@ def test_the_settings_that_another_hsm_inherits_are_restored_too(tmp_path):
 
 @pytest.mark.pool
 @pytest.mark.full
+@pytest.mark.independent
 def test_a_real_pool_starts_again_after_a_start_that_failed_on_an_option(make_pool):
     """Only the supervisor finds that the port is taken on the new address."""
     pool = make_pool(attended=False)
@@ -340,6 +341,7 @@ def test_a_real_pool_starts_again_after_a_start_that_failed_on_an_option(make_po
 
 @pytest.mark.pool
 @pytest.mark.full
+@pytest.mark.independent
 def test_commands_on_a_real_pool_are_definite_unless_they_have_acted(make_pool, monkeypatch):
     pool = make_pool(options=("--activate",))
     monkeypatch.setenv("MHSM_DATA_DIR", str(pool.directory))

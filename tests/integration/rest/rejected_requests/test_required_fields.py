@@ -123,6 +123,7 @@ def check(context, create_request):
 
 
 @pytest.mark.usefixtures("state")
+@pytest.mark.sampled(count=15, others="full")
 @pytest.mark.parametrize(
     "route", [each for each in REQUIRED if each not in {DOWNLOAD, UPLOAD, WITH_DEFAULTS}], ids=route_id
 )

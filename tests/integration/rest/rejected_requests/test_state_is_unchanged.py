@@ -132,6 +132,7 @@ def test_every_mutating_route_has_a_case():
     assert mutating == {*CASES, DOWNLOAD, UPLOAD}
 
 
+@pytest.mark.sampled(count=20, others="full")
 @pytest.mark.parametrize("route", CASES, ids=route_id)
 @pytest.mark.parametrize(
     "values",

@@ -55,6 +55,7 @@ def test_every_cryptographic_function_is_called():
 
 
 @pytest.mark.exhaustive
+@pytest.mark.sampled(count=20, others="full")
 @pytest.mark.parametrize(
     ("name", "operation"),
     [
