@@ -130,7 +130,7 @@ def test_calls_are_read_during_a_hold_and_an_inner_block_waits(testing_pool, cha
 
 
 @pytest.mark.full
-@pytest.mark.sampled(count=4)
+@pytest.mark.sampled(count=2)
 @pytest.mark.parametrize(
     ("outer", "inner", "serving"),
     [

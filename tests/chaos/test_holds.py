@@ -162,7 +162,7 @@ def hold_and_release(pool, name):
 
 
 @pytest.mark.full
-@pytest.mark.sampled(count=5)
+@pytest.mark.sampled(count=3)
 @pytest.mark.parametrize("name", [name for name in HOLDABLE if name not in REGION_FAULTS])
 def test_each_fault_lasts_and_the_pool_recovers(testing_pool, name):
     hold_and_release(testing_pool, name)

@@ -12,6 +12,8 @@ from tests.support.running_pool import ROOT
 _SMALL = ("sops", "cosign", "vault")
 _TWO_POOLS = (pytest.mark.full, pytest.mark.pool(count=2))
 """For the examples that create a Managed HSM or a region."""
+_LONG = (pytest.mark.full, pytest.mark.sampled)
+"""For the groups that wait several minutes for Terraform's provider. --full runs one, and --soak both."""
 EXAMPLES = [
     pytest.param(("python", "node"), marks=pytest.mark.needs("python-sdk", "javascript")),
     pytest.param(
@@ -45,7 +47,7 @@ EXAMPLES = [
     pytest.param(
         ("--parallel", "azure-policy", "terraform-encryption"),
         id="azure-policy-terraform-encryption",
-        marks=[pytest.mark.full, pytest.mark.needs("terraform", "az", "bicep")],
+        marks=[*_LONG, pytest.mark.needs("terraform", "az", "bicep")],
     ),
     # These mostly wait for the provider's polls. Two of them create a Managed HSM.
     pytest.param(
@@ -57,7 +59,7 @@ EXAMPLES = [
             str(ROOT / "tests/interop/recorded_types"),
         ),
         id="terraform",
-        marks=[pytest.mark.full, pytest.mark.pool(count=3), pytest.mark.needs("terraform")],
+        marks=[*_LONG, pytest.mark.pool(count=3), pytest.mark.needs("terraform")],
     ),
 ]
 """The arguments of the script. Each group shares one pool."""
