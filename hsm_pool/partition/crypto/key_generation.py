@@ -9,7 +9,7 @@ import math
 import os
 import threading
 from collections.abc import Callable
-from concurrent.futures import CancelledError
+from concurrent.futures import CancelledError, Future
 from concurrent.futures import TimeoutError as FutureTimeoutError
 from dataclasses import dataclass
 
@@ -195,11 +195,18 @@ def _asymmetric(key: _Asymmetric) -> KeyMaterial:
 
 
 class KeyGenerator:
-    """Generates keys. RSA keys are generated in worker threads, where the library releases the GIL."""
+    """Generates keys. RSA keys are generated in worker threads, where the library releases the GIL.
+
+    A generation that outlasts its caller's timeout continues, and the next request for such a key takes it
+    over. Retries therefore make progress, even if each of them is shorter than a generation.
+    """
 
     def __init__(self) -> None:
         self._executor = WorkerPool(_WORKERS, "key-generator")
         self._slots = threading.BoundedSemaphore(_WAITING_MAX)
+        self._lock = threading.Lock()
+        self._unclaimed: dict[tuple[int, int], list[Future[KeyMaterial]]] = {}
+        """The generations whose callers have left, by size and exponent. No caller has seen their keys."""
 
     def generate(
         self,
@@ -220,21 +227,42 @@ class KeyGenerator:
             return generate(key_type, curve, size_bits, public_exponent)
         check_key_size(key_type, curve, size_bits)
         check_public_exponent(key_type, public_exponent)
+        kind = size_bits, public_exponent or RSA_EXPONENT
+        future = self._claim(kind) or self._start(*kind)
+        try:
+            return future.result(timeout_seconds)
+        except FutureTimeoutError:
+            if not future.cancel():
+                self._retain(kind, future)
+            raise Overloaded("RSA key generation timed out") from None
+        except CancelledError:
+            raise Overloaded("RSA key generation has been shut down on this partition") from None
+
+    def _start(self, size_bits: int, public_exponent: int) -> Future[KeyMaterial]:
         if not self._slots.acquire(blocking=False):
             raise Overloaded("too many RSA keys are being generated")
         try:
-            future = self._executor.submit(generate, key_type, curve, size_bits, public_exponent)
+            future = self._executor.submit(generate, KeyType.RSA, Curve.NONE, size_bits, public_exponent)
         except RuntimeError:  # closed meanwhile
             self._slots.release()
             raise Overloaded("RSA key generation has been shut down on this partition") from None
         future.add_done_callback(lambda _: self._slots.release())
-        try:
-            return future.result(timeout_seconds)
-        except FutureTimeoutError:
-            future.cancel()
-            raise Overloaded("RSA key generation timed out") from None
-        except CancelledError:
-            raise Overloaded("RSA key generation has been shut down on this partition") from None
+        return future
+
+    def _claim(self, kind: tuple[int, int]) -> Future[KeyMaterial] | None:
+        """Take an unclaimed generation, preferably a finished one, so that only one caller gets its key."""
+        with self._lock:
+            futures = self._unclaimed.get(kind)
+            if not futures:
+                return None
+            future = max(futures, key=Future.done)
+            futures.remove(future)
+            return future
+
+    def _retain(self, kind: tuple[int, int], future: Future[KeyMaterial]) -> None:
+        """The number of concurrent callers limits each list, because they claim before they start anything."""
+        with self._lock:
+            self._unclaimed.setdefault(kind, []).append(future)
 
     def generate_like(self, key: KeyPayload, timeout_seconds: float) -> KeyMaterial:
         """Generate a key with the same type, size, curve and public exponent as an existing version.
@@ -256,3 +284,5 @@ class KeyGenerator:
     def close(self) -> None:
         """Stop the worker threads. Callers whose keys are still queued get Overloaded."""
         self._executor.shutdown(cancel_futures=True)
+        with self._lock:
+            self._unclaimed.clear()
