@@ -20,6 +20,7 @@ from hsm_pool.client.errors import CallIndefinite, NoResponse, PoolClosed, for_r
 from hsm_pool.client.fields import PoolOptions
 from hsm_pool.client.transport import channels, outages, streamed_calls
 from hsm_pool.client.transport.async_call_stream import AsyncCallStream
+from hsm_pool.client.transport.certificate_watch import CertificateWatch
 from hsm_pool.client.transport.handshakes import Handshakes
 from hsm_pool.client.transport.hedged_call import HEALTH_SECONDS, Balancer, HealthCheck, HedgedCall, Send
 from hsm_pool.client.transport.token_cache import DEFAULT_SCOPE, Credential, Metadata, TokenCache
@@ -76,11 +77,18 @@ class AsyncPool(AsyncMethods):
         self._pinned = partition
         self._timeout_seconds = timeout_seconds
         self._tokens = None if credential is None else TokenCache(credential, credential_scope)
-        # A channel is bound to the loop in which it is opened, so only its arguments are prepared here.
-        self._channel_openers = channels.open_channels(
-            connection, client, token, _channel_opener, has_credential=credential is not None
+        self._watch_certificate = partial(
+            CertificateWatch, connection, client if token is None and credential is None else None
         )
+        self._open_channels = partial(
+            channels.open_channels, connection, client, token, has_credential=credential is not None
+        )
+        self._certificate = self._watch_certificate()
+        # A channel is bound to the loop in which it is opened, so only its arguments are prepared here.
+        self._channel_openers = self._open_channels(_channel_opener)
         self._channels: list[grpc.aio.Channel] = []
+        self._retired_channels: list[grpc.aio.Channel] = []
+        """The channels with an earlier certificate. They stay open for the calls and streams that use them."""
         self._handshakes = Handshakes(
             partial(_connect, self._channels), range(len(connection.partitions)) if partition is None else ()
         )
@@ -122,10 +130,11 @@ class AsyncPool(AsyncMethods):
             check.cancel()
         for stream in self._streams:
             await stream.close()
-        for channel in self._channels:
+        for channel in (*self._channels, *self._retired_channels):
             await channel.close()
         # grpc.aio stops its thread only when the last channel is freed. Until then, a fork is unsafe.
         self._channels.clear()
+        self._retired_channels.clear()
         self._stubs.clear()
         global _closed_at
         _closed_at = real_clock.monotonic()
@@ -172,7 +181,7 @@ class AsyncPool(AsyncMethods):
         await asyncio.to_thread(control, self.connection)
 
     def _check_loop(self) -> None:
-        """Open the channels on the first call, and reject later calls from another loop or process."""
+        """Open channels on the first call and after a renewal. Reject calls from another loop or process."""
         if self._closed:
             raise PoolClosed
         loop = asyncio.get_running_loop()
@@ -197,6 +206,12 @@ class AsyncPool(AsyncMethods):
                 "an AsyncPool must be used only in the event loop of its first call; "
                 "create one client for each loop"
             )
+        if self._certificate.is_renewed():
+            certificate, opened = self._watch_certificate(), self._open_channels(grpc.aio.secure_channel)
+            self._retired_channels += self._channels
+            self._channels[:] = opened
+            self._stubs.clear()
+            self._certificate = certificate
 
     async def _run(self, call: Call[T]) -> T:
         total = self._timeout_seconds or CALL_SECONDS[call.kind]
@@ -254,7 +269,9 @@ class AsyncPool(AsyncMethods):
                         index = pending.pop(done)
                         result = done.result()
                 except MHSMError as error:
-                    hedged_call.record_failure(index, error, real_clock.monotonic())
+                    hedged_call.record_failure(
+                        index, self._certificate.explain(error), real_clock.monotonic()
+                    )
                 else:
                     hedged_call.record_response(index, real_clock.monotonic())
                     return result
@@ -343,6 +360,7 @@ class AsyncPool(AsyncMethods):
         return self._tokens.metadata() if self._tokens else None
 
     def _record_error(self, error: MHSMError) -> None:
+        self._certificate.explain(error)
         if self._tokens and isinstance(error, Unauthenticated):
             self._tokens.record_rejection()
 

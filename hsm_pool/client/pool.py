@@ -22,6 +22,7 @@ from hsm_pool.client.fields import PoolOptions
 from hsm_pool.client.methods import Methods
 from hsm_pool.client.transport import channels, green_threads, handshakes, outages, streamed_calls
 from hsm_pool.client.transport.call_stream import CallStream
+from hsm_pool.client.transport.certificate_watch import CertificateWatch
 from hsm_pool.client.transport.hedged_call import HEALTH_SECONDS, Balancer, HealthCheck, HedgedCall, Send
 from hsm_pool.client.transport.token_cache import (
     DEFAULT_SCOPE,
@@ -93,6 +94,9 @@ class Pool(Methods):
         self._open_channels = partial(
             channels.open_channels, connection, client, token, has_credential=credential is not None
         )
+        self._watch_certificate = partial(
+            CertificateWatch, connection, client if token is None and credential is None else None
+        )
         self._closed = False
         self._open()
 
@@ -101,7 +105,10 @@ class Pool(Methods):
         self._tokens: TokenCache | None = None
         if self._credential is not None:
             self._tokens = TokenCache(self._credential, self._credential_scope)
+        self._certificate = self._watch_certificate()
         self._channels: list[grpc.Channel] = self._open_channels(grpc.secure_channel)
+        self._retired_channels: list[grpc.Channel] = []
+        """The channels with an earlier certificate. They stay open for the calls and streams that use them."""
         self._handshakes = handshakes.for_channels(self._channels, is_pinned=self._pinned is not None)
         self._stubs: dict[tuple[Any, int], Any] = {}
         self._streams = [CallStream() for _ in self._channels]
@@ -114,11 +121,25 @@ class Pool(Methods):
         self._process_id = os.getpid()
 
     def _check_process(self) -> None:
-        """Open new channels if this is the client's first call after a fork."""
+        """Open new channels if this is the client's first call after a fork, or after a renewal."""
         if self._closed:
             raise PoolClosed
-        if self._process_id == os.getpid():
-            return
+        if self._process_id != os.getpid():
+            self._reopen_after_fork()
+        elif self._certificate.is_renewed():
+            self._load_renewed_certificate()
+
+    def _load_renewed_certificate(self) -> None:
+        with self._lock:
+            if self._closed or not self._certificate.is_renewed():
+                return
+            certificate, opened = self._watch_certificate(), self._open_channels(grpc.secure_channel)
+            self._retired_channels += self._channels
+            self._channels[:] = opened
+            self._stubs.clear()
+            self._certificate = certificate
+
+    def _reopen_after_fork(self) -> None:
         with _reopening:
             if self._process_id == os.getpid():
                 return
@@ -127,7 +148,7 @@ class Pool(Methods):
                     "a Pool must have no calls in progress when the process forks; "
                     "fork earlier, or use the start method 'spawn'"
                 )
-            _inherited.append(self._channels)
+            _inherited.append((self._channels, self._retired_channels))
             self._open()
 
     @staticmethod
@@ -156,7 +177,7 @@ class Pool(Methods):
         with self._lock:
             self._closed = True
         self._balancer.queues.close()
-        for channel in self._channels:
+        for channel in (*self._channels, *self._retired_channels):
             channel.close()
         if self._tokens and self._tokens.close():
             self._tokens.join()
@@ -262,7 +283,9 @@ class Pool(Methods):
                         index = completed
                         result = self._receive(call, pending.pop(index).result)
                 except MHSMError as error:
-                    hedged_call.record_failure(index, error, real_clock.monotonic())
+                    hedged_call.record_failure(
+                        index, self._certificate.explain(error), real_clock.monotonic()
+                    )
                 else:
                     hedged_call.record_response(index, real_clock.monotonic())
                     return result
@@ -364,6 +387,7 @@ class Pool(Methods):
         return self._tokens.metadata() if self._tokens else None
 
     def _record_error(self, error: MHSMError) -> None:
+        self._certificate.explain(error)
         if self._tokens and isinstance(error, Unauthenticated):
             self._tokens.record_rejection()
 

@@ -81,24 +81,24 @@ def options_for(endpoint: str) -> tuple[tuple[str, int], ...]:
     return (*OPTIONS, DIRECT) if is_loopback(host.lower()) else OPTIONS
 
 
+def identity_of(connection: Connection, client: str) -> ClientIdentity:
+    """Return a client's files: those that the connection file names, or else those in ``clients/``."""
+    base = Path(connection.data_directory) / "clients" / client
+    return connection.clients.get(client) or ClientIdentity(f"{base}.crt", f"{base}.key")
+
+
 def credentials(connection: Connection, client: str) -> grpc.ChannelCredentials:
     """Return the mutual TLS credentials of the named client.
-
-    The client's certificate is looked up in the connection file first, and then in the ``clients``
-    subdirectory of the data directory.
 
     Raises:
         NoClient: No client has that name.
         PoolUnreachable: Its certificate has expired.
     """
-    identity = connection.clients.get(client)
-    if identity is None:
-        base = Path(connection.data_directory) / "clients" / client
-        identity = ClientIdentity(f"{base}.crt", f"{base}.key")
-        if not Path(identity.certificate_file).is_file():
-            if connection.is_machine_directory:
-                raise NotAClientDirectory
-            raise NoClient(f"the pool has no client {client}")
+    identity = identity_of(connection, client)
+    if client not in connection.clients and not Path(identity.certificate_file).is_file():
+        if connection.is_machine_directory:
+            raise NotAClientDirectory
+        raise NoClient(f"the pool has no client {client}")
     certificate = Path(identity.certificate_file).read_bytes()
     reject_expired(certificate, client)
     return grpc.ssl_channel_credentials(
@@ -112,16 +112,22 @@ def reject_expired(
     certificate_pem: bytes, client: str, error: type[PoolUnreachable] = PoolUnreachable
 ) -> None:
     """Raise ``error`` if a client's certificate has expired. The TLS handshake would not say so."""
-    expiry = _expiry(certificate_pem)
+    expiry = expiry_of(certificate_pem)
     if expiry and expiry.timestamp() < real_clock.time():
-        raise error(
-            f"the certificate of client/{client} expired on {expiry:%Y-%m-%d}; renew it with: "
-            + command("mhsm client renew {}", client),
-            expired_client=client,
-        )
+        raise expiry_error(client, expiry, error)
 
 
-def _expiry(certificate_pem: bytes) -> datetime | None:
+def expiry_error(
+    client: str, expiry: datetime, error: type[PoolUnreachable] = PoolUnreachable
+) -> PoolUnreachable:
+    return error(
+        f"the certificate of client/{client} expired on {expiry:%Y-%m-%d}; renew it with: "
+        + command("mhsm client renew {}", client),
+        expired_client=client,
+    )
+
+
+def expiry_of(certificate_pem: bytes) -> datetime | None:
     """Return the expiry time (notAfter) of an X.509 v3 certificate, or None if it is malformed.
 
     A malformed certificate is reported later, by the TLS handshake. The field is parsed directly because

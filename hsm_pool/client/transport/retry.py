@@ -194,7 +194,7 @@ class Attempts:
         if isinstance(error, Overloaded):
             self.counts.overloaded += 1
             self._retry_seconds = max(self._retry_seconds, error.retry_seconds)
-        if isinstance(error, NotActivated | PoolLocked | CallRefused):
+        if isinstance(error, NotActivated | PoolLocked | CallRefused) or "expired_client" in error.metadata:
             self._pool_wide[index] = error
             is_final = len(self.tried) >= partitions and self._majority_error(partitions) is not None
         elif isinstance(error, VersionUnreadable):

@@ -194,6 +194,7 @@ class Servers:
         fcntl.flock(self._lock, fcntl.LOCK_EX)
         os.write(self._lock, str(os.getpid()).encode())
         authority, foreign = Authority("client plane"), Authority("somebody else")
+        self.authority = authority
         (directory / "ca.pem").write_bytes(authority.certificate_pem)
         identities: dict[str, ClientIdentity] = {}
         for name, issuer in (

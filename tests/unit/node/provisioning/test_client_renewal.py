@@ -132,8 +132,8 @@ def test_bad_arguments(directory: Path, arguments: tuple[str, ...], code: int) -
 def test_the_client_reads_the_same_expiry_as_the_x509_library(directory: Path, days: int) -> None:
     file = issue(directory, "reports", timedelta(days=days))
     pem = file.read_bytes()
-    assert channels._expiry(pem) == load(file).not_valid_after_utc
-    assert {channels._expiry(pem[:length]) for length in range(len(pem) - 40)} == {None}
+    assert channels.expiry_of(pem) == load(file).not_valid_after_utc
+    assert {channels.expiry_of(pem[:length]) for length in range(len(pem) - 40)} == {None}
 
 
 def test_a_certificate_that_is_not_valid_yet_is_renewed(
