@@ -9,7 +9,8 @@ In this package, the ``document`` module parses YAML and JSON into a tree that r
 changed values. ``schema`` and ``object_schema`` validate the tree and convert it to the data classes in
 ``model``. ``applying`` and ``objects`` compare that data with a pool's contents and write the differences.
 ``template_schema`` and ``deployments`` do the same for templates, ``policy_schema`` and ``policies`` for
-Azure Policy, and ``issuer_schema`` and ``issuers`` for the keys of token issuers.
+Azure Policy, and ``issuer_schema`` and ``issuers`` for the keys of token issuers. ``turns`` lets only one
+seed at a time do this.
 """
 
 from __future__ import annotations
@@ -57,6 +58,7 @@ def apply(
     """Create or update the vaults, objects and role assignments that a seed declares.
 
     This function is idempotent. It does not change or delete anything that the seed does not declare.
+    Concurrent calls that use the same data directory take turns, even from different processes.
 
     The requests are sent as the pool's built-in clients, ``administrator`` and ``application``. Templates
     are deployed first, by the development client, which also writes the objects that Azure Policy denies.
@@ -74,7 +76,7 @@ def apply(
     Raises:
         InvalidSeed: The seed is invalid or conflicts with the pool's contents. No object was written, other
             than by the seed's templates.
-        OSError: The deployment of a template failed.
+        OSError: The deployment of a template failed, or other seeds kept this one waiting for 30 minutes.
         MHSMError: The pool rejected a request. Applying the seed again continues where it stopped.
     """
     from hsm_pool.seed import applying  # slow: it imports grpc

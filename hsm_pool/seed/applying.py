@@ -29,7 +29,7 @@ from hsm_pool.data_directory import development_client
 from hsm_pool.errors import DisallowedByPolicy, MHSMError, NotTestingPool
 from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.access.vault_access import FULL_ACCESS, VAULT_ADMINISTRATOR
-from hsm_pool.seed import issuers, objects
+from hsm_pool.seed import issuers, objects, turns
 from hsm_pool.seed.deployments import SeededDeployments
 from hsm_pool.seed.model import (
     Action,
@@ -87,6 +87,17 @@ def apply(
         connection = load_running(Path(target))
     else:
         connection = target if isinstance(target, Connection) else target.connection
+    with turns.turn(connection, partial(progress, 0, len(seed.objects))):
+        return _apply(connection, seed, baseline, progress, timeout_seconds)
+
+
+def _apply(
+    connection: Connection,
+    seed: Seed,
+    baseline: Baseline,
+    progress: Callable[[int, int], None],
+    timeout_seconds: float | None,
+) -> Applied:
     principals = {principal.name: _id_of(principal, connection) for principal in seed.principals}
     policies = SeededPolicies(connection, seed)
     deployments = SeededDeployments(connection, seed.templates, policies)

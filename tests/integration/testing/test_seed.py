@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import os
+import re
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +15,7 @@ from hsm_pool import seed
 from hsm_pool.client import audit_calls
 from hsm_pool.data_directory import development_client
 from hsm_pool.errors import PermissionDenied
+from hsm_pool.seed import turns
 from mhsm.audit.v1 import audit_pb2
 from tests.integration.testing.seeding import changed, write_files
 from tests.support.in_process.pool import InProcessPool
@@ -155,3 +159,40 @@ def test_a_conflict_is_found_before_anything_is_written(
     with pytest.raises(seed.InvalidSeed, match=problem):
         seed.apply(api_pool, data)
     assert api_pool.records() == before
+
+
+@pytest.mark.slow
+def test_concurrent_seeds_create_and_update_everything_once(api_pool: InProcessPool, tmp_path: Path) -> None:
+    file = tmp_path / "seed.yaml"
+    content = EVERYTHING
+    for name in ("every", "legacy", "wrapper", "generated", "app"):  # the pool is shared
+        content = re.sub(rf"\b{name}\b", f"{name}2", content)
+    file.write_text(content)
+    together = threading.Barrier(3)
+
+    def apply(loaded: seed.Seed) -> seed.Applied:
+        together.wait(60)
+        return seed.apply(api_pool, loaded)
+
+    for action in ("created", "updated"):
+        write_files(tmp_path)
+        with ThreadPoolExecutor(together.parties) as jobs:
+            results = list(jobs.map(apply, [seed.load(file)] * together.parties))
+        (writer,) = (result for result in results if result.changed)
+        assert set(changed(writer).values()) == {action}
+    with api_pool.client() as pool:
+        assert len(list(pool.list_key_versions("keys/generated2"))) == 1
+        assert len(list(pool.list_secret_versions("vaults/every2/secrets/pin"))) == 1
+        assert len(list(pool.list_certificate_versions("vaults/every2/certificates/web"))) == 1
+        assert len(list(pool.list_key_versions("keys/wrapper2"))) == 2
+
+
+@pytest.mark.slow
+def test_a_seed_waits_for_its_turn_only_for_a_limited_time(
+    api_pool: InProcessPool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(turns, "_WAIT_SECONDS", 0.0)
+    content = {"keys": {"waiting": "oct"}}
+    with turns.turn(api_pool.connection, lambda: None), pytest.raises(TimeoutError):
+        seed.apply(api_pool, content)
+    assert changed(seed.apply(api_pool, content)) == {"waiting": "created"}
