@@ -58,6 +58,14 @@ class CleanRuns:
         }
         return self.seeded_names | unchanged
 
+    def has_same_cases(self, other: CleanRuns) -> bool:
+        """Return whether the rows of one pool's clean runs mean the same requests in the other's pool."""
+        return self.fixed_names == other.fixed_names and self._steady_patterns == other._steady_patterns
+
+    @property
+    def _steady_patterns(self) -> set[Request]:
+        return set(self.count(self.first) & self.count(self.second))
+
     def count(self, run: Run) -> Counter[Request]:
         return Counter(request.pattern(self.fixed_names) for request in run.requests)
 

@@ -1,7 +1,8 @@
 """Runs and judges the cases of a sweep, side by side if it has several pools.
 
 Each job has its own pool, thread and clean runs. Generated keys and version IDs differ between pools, so a
-run can be compared only with the clean runs of its own pool.
+run can be compared only with the clean runs of its own pool. The cases come from the first job's clean runs,
+so a job in whose pool the program sends other requests stays unused.
 """
 
 from __future__ import annotations
@@ -85,9 +86,10 @@ class Job:
 class Jobs:
     def __init__(self, jobs: Sequence[Job], threads: ThreadPoolExecutor) -> None:
         self.all = jobs
+        self.usable = [job for job in jobs if job.clean.has_same_cases(jobs[0].clean)]
         self._threads = threads
         self._idle: queue.SimpleQueue[Job] = queue.SimpleQueue()
-        for job in jobs:
+        for job in self.usable:
             self._idle.put(job)
 
     def run_cases(self, cases: Iterable[Planned]) -> Iterator[tuple[Case, Run]]:
@@ -95,7 +97,7 @@ class Jobs:
         return self._threads.map(self._run_case, cases)
 
     def _run_case(self, planned: Planned) -> tuple[Case, Run]:
-        job = self._idle.get_nowait()  # there are as many jobs as threads
+        job = self._idle.get()  # every run has a time limit
         try:
             return job.run_case(planned)
         finally:

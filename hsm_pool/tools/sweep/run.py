@@ -77,6 +77,11 @@ class _Sweep:
         self._clean = started.all[0].clean
         for run in (self._clean.first, self._clean.second):
             say(f"the program ran without faults in {run.seconds:.1f} s; requests: {len(run.requests)}")
+        if len(started.usable) < len(started.all):
+            say(
+                "the program's requests differ between pools, so the cases run in "
+                f"{len(started.usable)} of the {len(started.all)} jobs"
+            )
         self._rows = rows_of(self._clean, plan.repeats_max)
         self._accepted = {_case_name(name, self._rows) for name in plan.accepted}
         self._planned: list[Planned] = []
