@@ -158,9 +158,10 @@ def stop_pool(directory: Path) -> None:
 def _pool_starters(directory: Path) -> set[int]:
     """Return the ids of a pool's ``mhsm up`` commands and supervisors, including one that has no lock yet."""
     found = set()
+    options = [b"\0--data-dir%b%b\0" % (separator, bytes(directory)) for separator in (b"\0", b"=")]
     for process_id, command in process_files("cmdline").items():
         starts_pool = b"\0up\0" in command or b"\0hsm_pool.node.supervisor\0" in command
-        if starts_pool and b"\0--data-dir\0%b\0" % bytes(directory) in command and _is_own(process_id):
+        if starts_pool and any(option in command for option in options) and _is_own(process_id):
             found.add(process_id)
     with suppress(PoolElsewhere):
         if supervisor := local_supervisor(directory):

@@ -9,7 +9,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
@@ -161,3 +161,18 @@ def test_only_a_suspended_process_of_the_pool_counts(tmp_path: Path, is_of_pool:
         os.kill(process_id, signal.SIGSTOP)
         until(lambda: state_of(process_id) == "T", 60, "the suspension")
         assert (suspended_process_id(directory) == process_id) is is_of_pool
+
+
+@pytest.mark.parametrize("option", ["--data-dir {}", "--data-dir={}"])
+def test_stopping_a_pool_ends_only_the_command_that_starts_it(tmp_path: Path, option: str) -> None:
+    with ExitStack() as stack:
+        starters = []
+        for name in ("pool", "pool-2"):
+            words = [word.format(tmp_path / name) for word in option.split()]
+            command = [sys.executable, "-c", _WAITS, "up", *words]
+            starters.append(stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE)))
+            stack.callback(starters[-1].kill)
+            assert starters[-1].stdout.readline()
+        stop_pool(tmp_path / "pool")
+        assert starters[0].wait(30) == -signal.SIGTERM
+        assert starters[1].poll() is None
