@@ -81,6 +81,20 @@ def test_two_jobs_give_the_result_of_one(machine):
 
 
 @pytest.mark.full
+@pytest.mark.pool(count=2)
+def test_a_name_that_differs_between_pools_does_not_fail_two_jobs(machine, tmp_path):
+    (tmp_path / "seed.yaml").write_text("keys: {kek: P-256}")
+    program = (
+        "import os; from hsm_pool.client.pool import Pool; "
+        "pool = Pool.connect(os.environ['MHSM_DATA_DIR'], timeout_seconds=60); "
+        "pool.create_key(pool.get_key('kek').name[-32:], key_type='oct', size_bits=256)"
+    )
+    options = ("--sweep", "--seed-file=seed.yaml", "--faults=429,503", "--jobs=2", "--json")
+    ended = machine.run(*MHSM, "chaos", "--program", shlex.join([sys.executable, "-c", program]), *options)
+    assert {case["outcome"] for case in json.loads(ended.stdout)["cases"]} == {"coped"}
+
+
+@pytest.mark.full
 def test_the_printed_command_repeats_one_case(machine, tmp_path):
     options = ("--isolate", "--as=development", "--name=contoso", "--faults=lost-response")
     case = sweep(machine, "azure_sdk", "planted", *options, code=1)["cases"][-1]

@@ -8,8 +8,15 @@ from types import SimpleNamespace
 
 import pytest
 
+from hsm_pool.tools.sweep.cases import CleanRuns
 from hsm_pool.tools.sweep.jobs import Jobs
-from tests.unit.tools.sweep.test_cases import clean_of
+from hsm_pool.tools.sweep.requests import Request, Run
+
+
+def clean_runs(text):
+    """Parse requests such as "Set:a". A bar separates two runs that differ."""
+    runs = [Run(tuple(Request(*word.split(":")) for word in part.split())) for part in text.split("|")]
+    return CleanRuns(runs[0], runs[-1])
 
 
 @pytest.mark.parametrize(
@@ -31,7 +38,7 @@ def test_cases_run_only_on_pools_that_get_the_requests_of_the_first(first, other
             side_by_side.wait(60)
             return planned, index
 
-        return SimpleNamespace(clean=clean_of(text), run_case=run_case)
+        return SimpleNamespace(clean=clean_runs(text), run_case=run_case)
 
     with ThreadPoolExecutor(2) as threads:
         results = list(Jobs([job(0, first), job(1, other)], threads).run_cases(range(8)))
