@@ -83,8 +83,10 @@ def options_for(endpoint: str) -> tuple[tuple[str, int], ...]:
 
 def identity_of(connection: Connection, client: str) -> ClientIdentity:
     """Return a client's files: those that the connection file names, or else those in ``clients/``."""
+    if client in connection.clients:
+        return connection.clients[client]
     base = Path(connection.data_directory) / "clients" / client
-    return connection.clients.get(client) or ClientIdentity(f"{base}.crt", f"{base}.key")
+    return ClientIdentity(f"{base}.crt", f"{base}.key")
 
 
 def credentials(connection: Connection, client: str) -> grpc.ChannelCredentials:

@@ -260,7 +260,7 @@ class KeyGenerator:
             return future
 
     def _retain(self, kind: tuple[int, int], future: Future[KeyMaterial]) -> None:
-        """The number of concurrent callers limits each list, because they claim before they start anything."""
+        """The number of concurrent callers limits each list, because they claim before they start."""
         with self._lock:
             self._unclaimed.setdefault(kind, []).append(future)
 

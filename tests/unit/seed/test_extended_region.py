@@ -1,5 +1,6 @@
 """The ``extended_region`` field of a seed."""
 
+from contextlib import nullcontext
 from unittest.mock import MagicMock, Mock
 
 import pytest
@@ -30,6 +31,7 @@ def steps(monkeypatch):
     recorded.Regions().names = ()
     for name in ("Pool", "Regions", "SeededDeployments", "SeededPolicies", "region_pair", "_objects"):
         monkeypatch.setattr(applying, name, getattr(recorded, name))
+    monkeypatch.setattr(applying.turns, "turn", lambda *_: nullcontext())
     return recorded
 
 
