@@ -88,7 +88,7 @@ class AsyncPool(AsyncMethods):
         self._channel_openers = self._open_channels(_channel_opener)
         self._channels: list[grpc.aio.Channel] = []
         self._retired_channels: list[grpc.aio.Channel] = []
-        """The channels with an earlier certificate. They stay open for the calls and streams that use them."""
+        """The channels with an earlier certificate. They stay open for the calls in progress."""
         self._handshakes = Handshakes(
             partial(_connect, self._channels), range(len(connection.partitions)) if partition is None else ()
         )
@@ -237,7 +237,7 @@ class AsyncPool(AsyncMethods):
                 await self._wait_for_token(deadline - real_clock.monotonic())
             while pause := self._handshakes.pause_for_any(deadline, self._balancer.record_unhealthy):
                 await _wait_for_first((), pause)
-            return await self._fail_over(call, hedged_call, sleeper)
+            return await self._fail_over(call.with_new_id(), hedged_call, sleeper)
         except MHSMError as error:
             self._record_error(error)
             raise
@@ -345,7 +345,9 @@ class AsyncPool(AsyncMethods):
         seconds = await self._wait_for_connection(index, seconds)
         try:
             response = await _result_of(
-                method(call.request, timeout=real_clock.RpcTimeout(seconds), metadata=self._metadata())
+                method(
+                    call.request, timeout=real_clock.RpcTimeout(seconds), metadata=self._unary_metadata(call)
+                )
             )
         except grpc.RpcError as error:
             raise call.failed(error) from None
@@ -358,6 +360,9 @@ class AsyncPool(AsyncMethods):
 
     def _metadata(self) -> Metadata:
         return self._tokens.metadata() if self._tokens else None
+
+    def _unary_metadata(self, call: Call[Any]) -> Metadata:
+        return (*(self._metadata() or ()), *call.metadata)
 
     def _record_error(self, error: MHSMError) -> None:
         self._certificate.explain(error)

@@ -108,7 +108,7 @@ class Pool(Methods):
         self._certificate = self._watch_certificate()
         self._channels: list[grpc.Channel] = self._open_channels(grpc.secure_channel)
         self._retired_channels: list[grpc.Channel] = []
-        """The channels with an earlier certificate. They stay open for the calls and streams that use them."""
+        """The channels with an earlier certificate. They stay open for the calls in progress."""
         self._handshakes = handshakes.for_channels(self._channels, is_pinned=self._pinned is not None)
         self._stubs: dict[tuple[Any, int], Any] = {}
         self._streams = [CallStream() for _ in self._channels]
@@ -254,7 +254,7 @@ class Pool(Methods):
                 self._wait_for_token(deadline - real_clock.monotonic())
             while pause := self._handshakes.pause_for_any(deadline, self._balancer.record_unhealthy):
                 time.sleep(pause)
-            return self._fail_over(call, hedged_call, events)
+            return self._fail_over(call.with_new_id(), hedged_call, events)
         except MHSMError as error:
             self._record_error(error)
             raise
@@ -353,7 +353,10 @@ class Pool(Methods):
         return self._receive(
             call,
             lambda: self._start(
-                method, call.request, timeout=real_clock.RpcTimeout(seconds), metadata=self._metadata()
+                method,
+                call.request,
+                timeout=real_clock.RpcTimeout(seconds),
+                metadata=self._unary_metadata(call),
             ),
         )
 
@@ -368,7 +371,7 @@ class Pool(Methods):
             method.future,
             call.request,
             timeout=real_clock.RpcTimeout(step.seconds - waited),
-            metadata=self._metadata(),
+            metadata=self._unary_metadata(call),
         )
         pending.add_done_callback(lambda _: end(step.index))
         return pending
@@ -385,6 +388,9 @@ class Pool(Methods):
 
     def _metadata(self) -> Metadata:
         return self._tokens.metadata() if self._tokens else None
+
+    def _unary_metadata(self, call: Call[Any]) -> Metadata:
+        return (*(self._metadata() or ()), *call.metadata)
 
     def _record_error(self, error: MHSMError) -> None:
         self._certificate.explain(error)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from hsm_pool.partition.core.model import ConnectionReset, Fault, FaultsRecord
+from hsm_pool.partition.core.model import ConnectionReset, CountedCall, Fault, FaultsRecord
 from mhsm.record.v1 import record_pb2
 from mhsm.testing.v1 import testing_pb2
 
@@ -58,9 +58,16 @@ def decode_fault(message: testing_pb2.Fault) -> Fault:
 
 def encode_faults(record: FaultsRecord) -> record_pb2.FaultsRecord:
     return record_pb2.FaultsRecord(
-        faults=map(encode_fault, record.faults), last_id=record.last_id, reset_id=record.reset_id
+        faults=map(encode_fault, record.faults),
+        last_id=record.last_id,
+        reset_id=record.reset_id,
+        counted_calls=(
+            record_pb2.CountedCall(call_id=call.call_id, fault_id=call.fault_id)
+            for call in record.counted_calls
+        ),
     )
 
 
 def decode_faults(message: record_pb2.FaultsRecord) -> FaultsRecord:
-    return FaultsRecord(tuple(map(decode_fault, message.faults)), message.last_id, message.reset_id)
+    calls = tuple(CountedCall(call.call_id, call.fault_id) for call in message.counted_calls)
+    return FaultsRecord(tuple(map(decode_fault, message.faults)), message.last_id, message.reset_id, calls)

@@ -456,6 +456,8 @@ class DrawFault:
     """The name of the requested object, in lowercase."""
     holds: tuple[str, ...] = ()
     """The IDs of the held faults that wait for this request."""
+    call_id: str = ""
+    """What all attempts of the client's call have in common, or "" if the client does not say."""
 
 
 @dataclass(frozen=True, slots=True)

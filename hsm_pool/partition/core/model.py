@@ -354,6 +354,11 @@ class Fault:
         return self.count is None or self.injected < self.count
 
     @property
+    def is_denial(self) -> bool:
+        """Whether clients do not retry its error."""
+        return self.status in {401, 403}
+
+    @property
     def effect(self) -> str:
         """What the fault does, as the audit log shows it, such as ``latency=250ms,status=429``."""
         parts = (
@@ -367,6 +372,15 @@ class Fault:
 
 
 @dataclass(frozen=True, slots=True)
+class CountedCall:
+    """A client's call that an injected denial has counted. Its other attempts get the same decision."""
+
+    call_id: str
+    fault_id: int = 0
+    """The fault that denied the call, or 0 if none did."""
+
+
+@dataclass(frozen=True, slots=True)
 class FaultsRecord:
     """The injected faults of a testing pool, oldest first."""
 
@@ -374,6 +388,8 @@ class FaultsRecord:
     last_id: int = 0
     reset_id: str = ""
     """A random id of the pool's latest reset, by which Resource Manager notices it."""
+    counted_calls: tuple[CountedCall, ...] = ()
+    """The latest ones, oldest first."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -1025,7 +1041,7 @@ def estimated_bytes(record: Record) -> int:  # noqa: C901 - one case per record 
             return 300 + 400 * (len(record.endpoints) + len(record.changes))
         case FaultsRecord():
             sizes = (_text_bytes((fault.name, fault.hold, *fault.operations)) for fault in record.faults)
-            return 140 + sum(140 + size for size in sizes)
+            return 140 + sum(140 + size for size in sizes) + 40 * len(record.counted_calls)
         case EventPage():
             return 50 + 250 * len(record.events)
         case WatchRecord():

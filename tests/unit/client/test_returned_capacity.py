@@ -48,13 +48,13 @@ class Scripts:
     def __init__(self, plan):
         self.calls = [method(name) for method, name, _, _ in plan]
         self._scripts = {
-            id(call): (iter(failures), last)
+            id(call.request): (iter(failures), last)
             for call, (_, _, (failures, last), _) in zip(self.calls, plan, strict=True)
         }
 
     def next_outcome(self, call, interrupt):
         """Raise or return the outcome of the call's next attempt. The last one repeats."""
-        outcome = next(*self._scripts[id(call)])
+        outcome = next(*self._scripts[id(call.request)])
         if outcome == "interrupt":
             raise interrupt
         if isinstance(outcome, type):

@@ -8,14 +8,18 @@ from __future__ import annotations
 
 import hashlib
 from dataclasses import replace
+from typing import Final
 
 from hsm_pool import limits
 from hsm_pool.errors import LimitExceeded
 from hsm_pool.partition.core.commands import AddFault, ClearFaults, DrawFault, FaultCommand, FaultsReply
-from hsm_pool.partition.core.model import FAULTS, Fault, FaultsRecord
+from hsm_pool.partition.core.model import FAULTS, CountedCall, Fault, FaultsRecord
 from hsm_pool.partition.core.objects import vaults
 from hsm_pool.partition.core.state import Changes, View
 from hsm_pool.partition.core.testing import failover
+
+_COUNTED_CALLS_MAX: Final = 256
+"""A call must be remembered only until its next attempt. Each one that is counted meanwhile needs a write."""
 
 
 def stored(view: View) -> FaultsRecord:
@@ -34,6 +38,17 @@ def matches(fault: Fault, command: DrawFault) -> bool:
     is_target = fault.vault in {"", command.vault} and fault.name in {"", command.name}
     is_awaited = fault.hold in {"", *command.holds}
     return fault.active and not fault.failover and selected and is_target and is_awaited
+
+
+def earlier_denial(record: FaultsRecord, call_id: str) -> Fault | None:
+    """Return the fault that denied another attempt of a call, even if that used up its count."""
+    denied_by = {call.fault_id for call in record.counted_calls if call.call_id == call_id}
+    return next((fault for fault in record.faults if fault.fault_id in denied_by), None)
+
+
+def has_denied_a_call(record: FaultsRecord) -> bool:
+    denied_by = {call.fault_id for call in record.counted_calls}
+    return any(fault.fault_id in denied_by for fault in record.faults)
 
 
 def apply(command: FaultCommand, view: View) -> tuple[FaultsReply, Changes]:
@@ -76,17 +91,24 @@ def _draw(command: DrawFault, record: FaultsRecord) -> tuple[FaultsReply, Change
     """Choose the fault to inject into a request: the oldest one that matches it.
 
     A fault that has a ``skip`` or a ``rate`` applies to only some matching requests. For the others, the
-    next matching fault is tried.
+    next matching fault is tried. A denial counts a call only once, however many attempts the call has.
     """
+    if denial := earlier_denial(record, command.call_id):
+        return FaultsReply((denial,)), {}
+    calls = record.counted_calls
+    was_counted = any(call.call_id == command.call_id for call in calls)
     faults, drawn = list(record.faults), []
     for index, fault in enumerate(faults):
-        if matches(fault, command):
+        if matches(fault, command) and not (fault.is_denial and was_counted):
             hit = _is_hit(fault)
             faults[index] = replace(fault, matched=fault.matched + 1, injected=fault.injected + hit)
+            if fault.is_denial and command.call_id:
+                counted = CountedCall(command.call_id, fault.fault_id if hit else 0)
+                calls = (*record.counted_calls, counted)[-_COUNTED_CALLS_MAX:]
             if hit:
                 drawn.append(faults[index])
                 break
-    return FaultsReply(tuple(drawn)), {FAULTS: replace(record, faults=tuple(faults))}
+    return FaultsReply(tuple(drawn)), {FAULTS: replace(record, faults=tuple(faults), counted_calls=calls)}
 
 
 def _is_hit(fault: Fault) -> bool:

@@ -7,6 +7,7 @@ of faults.
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
@@ -51,13 +52,14 @@ class FaultInjector:
         self._partition = partition
         self._directory = held_faults.directory_of(partition.settings)
 
-    def inject(self, call: Call, resource: Callable[[], str], method: str = "") -> None:
+    def inject(self, call: Call, resource: Callable[[], str], method: str = "", *, call_id: str = "") -> None:
         """Delay or fail a call if a configured fault matches it. The API calls this before the operation.
 
         The injected fault is stored in ``call.record.fault``. Some faults simulate a connection reset after
         the operation has committed. For those, the API must run the operation and then drop the response.
         ``resource`` returns the request's unvalidated target, ``[vaults/{vault}/]{collection}/{name}``.
         For a message of a stream, ``method`` is the unary method that the message stands for.
+        ``call_id`` is the client's mark on all attempts of one call (:mod:`hsm_pool.common.call_ids`).
 
         Raises:
             MHSMError: Either the injected error, or an error from committing the fault's request counter.
@@ -66,16 +68,23 @@ class FaultInjector:
                 been counted against the fault.
         """
         serving = self._partition.holding_keys()
-        listed = faults.stored(serving.replica.snapshot.state).faults if serving else ()
+        if serving is None:
+            return
+        stored = faults.stored(serving.replica.snapshot.state)
+        listed = stored.faults
         method = method or call.rule.method
-        if not listed or serving is None or method not in fault_targets.METHODS:
+        if not listed or method not in fault_targets.METHODS:
             return
         operation = operations.audit_name(method)
         vault, collection, name = split(resource())
         command = DrawFault(operation, operation in fault_targets.OBJECT_OPERATIONS, vault, name.lower())
         if any(fault.hold and fault.active for fault in listed) and not call.identity.uri.endswith(_TOOLS):
             command = replace(command, holds=held_faults.awaiting_request(self._directory))
-        if not any(faults.matches(fault, command) for fault in listed):
+        if not call_id and faults.has_denied_a_call(stored):
+            call.deadline.may_block()  # a streamed attempt has no ID until it is resent as a unary call
+        command = replace(command, call_id=_stored_id(call, call_id))
+        denial = faults.earlier_denial(stored, command.call_id)
+        if not (denial or any(faults.matches(fault, command) for fault in listed)):
             return
         began = boot_time()
         replica = serving.replica
@@ -92,7 +101,7 @@ class FaultInjector:
             return replica.wait_until(lambda: replica.lease.stopped or was_reset(), seconds)
 
         with call.deadline.idle():
-            fault = call.record.fault = _draw(serving, call, command, target)
+            fault = call.record.fault = denial or _draw(serving, call, command, target)
             if fault is None:
                 return
             delayed_until = began + fault.latency_ms / 1000
@@ -111,6 +120,12 @@ class FaultInjector:
         if fault.response_latency_ms:
             seconds = fault.response_latency_ms / 1000
             call.delay_response = partial(_delay_response, call.deadline, partial(wait, fault), seconds)
+
+
+def _stored_id(call: Call, call_id: str) -> str:
+    """Return an ID of fixed size that no other caller can have, or "" if the client sent none."""
+    digest = hashlib.sha256(f"{call.identity.uri} {call_id}".encode(errors="replace"))
+    return call_id and digest.hexdigest()[:16]
 
 
 def _delay_response(deadline: Deadline, wait: Callable[[float], bool], seconds: float) -> None:

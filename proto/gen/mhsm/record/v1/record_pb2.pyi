@@ -2046,6 +2046,7 @@ class FaultsRecord(_message.Message):
     FAULTS_FIELD_NUMBER: _builtins.int
     LAST_ID_FIELD_NUMBER: _builtins.int
     RESET_ID_FIELD_NUMBER: _builtins.int
+    COUNTED_CALLS_FIELD_NUMBER: _builtins.int
     last_id: _builtins.int
     """The highest id given to a fault so far."""
     reset_id: _builtins.str
@@ -2054,20 +2055,51 @@ class FaultsRecord(_message.Message):
     def faults(self) -> _containers.RepeatedCompositeFieldContainer[_testing_pb2.Fault]:
         """The faults, oldest first."""
 
+    @_builtins.property
+    def counted_calls(self) -> _containers.RepeatedCompositeFieldContainer[Global___CountedCall]:
+        """The latest calls that a fault with the status 401 or 403 has counted, oldest first."""
+
     def __init__(
         self,
         *,
         faults: _abc.Iterable[_testing_pb2.Fault] | None = ...,
         last_id: _builtins.int = ...,
         reset_id: _builtins.str = ...,
+        counted_calls: _abc.Iterable[Global___CountedCall] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["faults", b"faults", "last_id", b"last_id", "reset_id", b"reset_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["counted_calls", b"counted_calls", "faults", b"faults", "last_id", b"last_id", "reset_id", b"reset_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___FaultsRecord: _TypeAlias = FaultsRecord  # noqa: Y015
+
+@_typing.final
+class CountedCall(_message.Message):
+    """A client's call, which may have several attempts."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CALL_ID_FIELD_NUMBER: _builtins.int
+    FAULT_ID_FIELD_NUMBER: _builtins.int
+    call_id: _builtins.str
+    """A digest of the caller and of the id that it gave the call."""
+    fault_id: _builtins.int
+    """The fault that denied the call, or 0 if none did."""
+    def __init__(
+        self,
+        *,
+        call_id: _builtins.str = ...,
+        fault_id: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["call_id", b"call_id", "fault_id", b"fault_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CountedCall: _TypeAlias = CountedCall  # noqa: Y015
 
 @_typing.final
 class BaselineRecord(_message.Message):

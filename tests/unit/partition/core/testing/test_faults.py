@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from dataclasses import replace
 
 import pytest
@@ -9,7 +10,7 @@ import pytest
 from hsm_pool import limits
 from hsm_pool.errors import LimitExceeded
 from hsm_pool.partition.core.commands import AddFault, ClearFaults, DrawFault, FaultCommand
-from hsm_pool.partition.core.model import ConnectionReset, Fault, FaultsRecord, estimated_bytes
+from hsm_pool.partition.core.model import ConnectionReset, CountedCall, Fault, FaultsRecord, estimated_bytes
 from hsm_pool.partition.core.state import State
 from hsm_pool.partition.core.testing import faults
 from hsm_pool.partition.store import codec
@@ -74,6 +75,29 @@ def test_a_full_list_drops_a_finished_fault_but_never_an_active_one() -> None:
     assert pool.apply(ClearFaults(None)) == list(range(2, limits.FAULTS_MAX + 2))
 
 
+@pytest.mark.parametrize("status", [401, 403])
+@pytest.mark.parametrize("skip", range(3))
+def test_a_denial_reaches_every_attempt_of_one_call_in_any_order(status: int, skip: int) -> None:
+    for attempts in set(itertools.permutations("aabbcc")):
+        pool = Pool(Fault(status=status, skip=skip, count=1))
+        denied = [call_id for call_id in attempts if pool.apply(replace(GET, call_id=call_id))]
+        assert denied == [list(dict.fromkeys(attempts))[skip]] * 2
+        assert [(fault.matched, fault.injected) for fault in faults.listed(pool.state)] == [(skip + 1, 1)]
+
+
+def test_each_attempt_counts_towards_a_fault_that_clients_retry() -> None:
+    pool = Pool(Fault(status=503, count=2), Fault(status=403, count=1))
+    assert [pool.apply(replace(GET, call_id="a")) for _ in range(4)] == [[1], [1], [2], [2]]
+
+
+def test_only_the_latest_calls_are_remembered(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(faults, "_COUNTED_CALLS_MAX", 2)
+    pool = Pool(Fault(status=403))
+    for call_id in "abc":
+        pool.apply(replace(GET, call_id=call_id))
+    assert [call.call_id for call in faults.stored(pool.state).counted_calls] == ["b", "c"]
+
+
 def test_ids_are_not_reused() -> None:
     pool = Pool(Fault(status=500))
     assert [pool.apply(ClearFaults(1)), pool.apply(ClearFaults(1))] == [[1], []]
@@ -82,7 +106,12 @@ def test_ids_are_not_reused() -> None:
 
 def test_faults_are_stored_unchanged() -> None:
     full = Fault(7, 429, 2, 3, ConnectionReset.AFTER, 4, 0.1, 2**64 - 1, ("KeySign",), "v" * 24, 6, 5)
-    record = FaultsRecord((full, Fault(8, latency_ms=1, skip=10**6, name="n" * 127)), 9, "r" * 36)
+    record = FaultsRecord(
+        (full, Fault(8, latency_ms=1, skip=10**6, name="n" * 127)),
+        9,
+        "r" * 36,
+        (CountedCall("c" * 16, 2**64 - 1),) * 50,
+    )
     kind, body = codec.encode(record)
     assert codec.decode(kind, body) == record
     assert len(body) <= estimated_bytes(record)
