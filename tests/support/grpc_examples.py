@@ -28,10 +28,13 @@ CALLS_PER_STEP = 200
 """More than one key with its signatures for each worker of an example."""
 
 
-def documented(heading: str) -> list[str]:
-    """Return the shell blocks of one section of the page."""
-    section = (ROOT / "docs/guides/protocols/grpc.md").read_text().split(f"# {heading}\n")[1].split("\n##")[0]
-    return re.findall(r"^```sh\n(.*?)^```", section, re.DOTALL | re.MULTILINE)
+def section(heading: str) -> str:
+    return (ROOT / "docs/guides/protocols/grpc.md").read_text().split(f"# {heading}\n")[1].split("\n##")[0]
+
+
+def documented(heading: str, language: str = "sh") -> list[str]:
+    """Return the code blocks of one section of the page."""
+    return re.findall(rf"^```{language}\n(.*?)^```", section(heading), re.DOTALL | re.MULTILINE)
 
 
 def shell(script: str, directory: Path, **variables: str) -> str:

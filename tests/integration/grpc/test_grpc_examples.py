@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import json
+import re
 import shlex
 import shutil
 import subprocess
@@ -17,7 +18,16 @@ from hsm_pool.client.waiting import attempts
 from hsm_pool.node.provisioning.ports import free_ports
 from tests.support.fabric_access import Fabric, mhsm_fabric
 from tests.support.gateway_client import GatewayClient
-from tests.support.grpc_examples import COMMANDS, build, drain_and_kill, shell, sign_and_verify, traffic
+from tests.support.grpc_examples import (
+    COMMANDS,
+    build,
+    documented,
+    drain_and_kill,
+    section,
+    shell,
+    sign_and_verify,
+    traffic,
+)
 from tests.support.running_pool import mhsm, until
 
 pytestmark = [pytest.mark.needs("grpc"), pytest.mark.pool, pytest.mark.slow, pytest.mark.full]
@@ -28,6 +38,14 @@ LARGE_REQUESTS = {
     "go": "cp large_request_test.go go && go -C go test -vet=off -count=1",
     "java": "export CLASSPATH=java/target/client.jar:. && javac -d . *.java && java example.LargeRequest",
 }
+NO_RETRIES = "Turn retries off for a test"
+CHANNEL_SETTINGS = {
+    "python": ("grpcio", "python/client.py", "list(options.items())", "[*options.items(), {}]"),
+    "node": ("grpc-js", "node/client.js", "credentials, options);", "credentials, {{...options, {}}});"),
+    "go": ("grpc-go", "go/connect.go", "grpc.WithNoProxy(),", "grpc.WithNoProxy(), {},"),
+    "java": ("grpc-java", "java/src/main/java/example/Channels.java", ".keepAliveTime(", "{}.keepAliveTime("),
+}
+"""Each example's library and file, and a replacement that adds a setting to its channel."""
 
 
 @pytest.fixture(scope="module")
@@ -78,6 +96,31 @@ def test_a_request_above_the_default_retry_buffer_is_retried(examples, patchable
     mhsm("key", "create", f"large-{language}", "--type=oct", "--size=256", "--data-dir", data)
     mhsm("fault", "add", "--status=503", "--count=1", "--operation=Encrypt", "--data-dir", data)
     shell(LARGE_REQUESTS[language], examples, data=data)
+
+
+def test_the_go_function_of_the_guide_connects_and_retries(examples, patchable):
+    shutil.copytree(PROGRAMS / "dial", examples / "go/dial")
+    (examples / "go/dial/dial.go").write_text(*documented("Go", "go"))
+    data = str(patchable.directory)
+    mhsm("fault", "add", "--status=503", "--count=2", "--operation=GetRandomBytes", "--data-dir", data)
+    shell("go -C go test -vet=off -count=1 ./dial", examples, data=data)
+
+
+@pytest.mark.parametrize("language", LANGUAGES)
+def test_the_documented_setting_turns_retries_off(examples, patchable, language, tmp_path):
+    library, file, old, new = CHANNEL_SETTINGS[language]
+    (setting,) = re.findall(rf"^\| {library} \| `([^`]+)`", section(NO_RETRIES), re.MULTILINE)
+    shutil.copytree(examples, tmp_path, dirs_exist_ok=True, symlinks=True)
+    source = (tmp_path / file).read_text()
+    assert source.count(old) == 1
+    (tmp_path / file).write_text(source.replace(old, new.format(setting)))
+    if language in {"go", "java"}:
+        shell(documented(language.title())[-2].splitlines()[-1], tmp_path)
+    data = str(patchable.directory)
+    shell(*documented(NO_RETRIES), tmp_path, MHSM_DATA_DIR=data)
+    command = [*COMMANDS[language], data, "sign", f"once-{language}", "letter.txt"]
+    ended = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=120, check=False)
+    assert "UNAVAILABLE: FAULT_INJECTED" in ended.stderr
 
 
 def sign_with_fault(examples, pool, language, key, **fault):
