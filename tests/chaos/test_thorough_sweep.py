@@ -81,6 +81,7 @@ def findings(result):
     return {name: "; ".join(filter(None, texts)) for name, texts in said.items() if any(texts)}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("client", BOTH)
 def test_a_correct_client_gets_no_failure_and_no_warning(machine, client):
     result = sweep(machine, client, "none")
@@ -92,6 +93,7 @@ def test_a_correct_client_gets_no_failure_and_no_warning(machine, client):
     assert second_requests >= {PASSWORD, "KeyCreate new", "KeySign new", "KeyDelete new", OBSOLETE}
 
 
+@pytest.mark.sampled("client", count=3)
 @pytest.mark.parametrize(
     ("client", "bug", "row", "case", "message"),
     [
