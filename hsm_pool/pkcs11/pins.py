@@ -17,10 +17,17 @@ DEVELOPMENT_CLIENT: Final = "application"
 _SUFFIX: Final = ".pin"
 
 
-def create(directory: Path, client: str) -> SecretBytes:
-    """Generate and store a client's PIN, or raise FileExistsError if it already has one."""
+def ensure(directory: Path, client: str) -> SecretBytes:
+    """Return a client's PIN. If it has none, generate and store one."""
+    if pin := pin_of(directory, client):
+        return pin
     pin = SecretBytes(base64.b32encode(secrets.token_bytes(_RANDOM_BYTES)).lower())
-    write_new_file(path_of(directory, client), pin.reveal())
+    try:
+        write_new_file(path_of(directory, client), pin.reveal())
+    except FileExistsError:
+        if concurrent := pin_of(directory, client):
+            return concurrent
+        raise
     return pin
 
 
@@ -29,8 +36,8 @@ def path_of(directory: Path, client: str) -> Path:
 
 
 def development_pin(directory: Path) -> SecretBytes:
-    """Return the PIN of the client ``application``. Create it if a pool of an older release has none."""
-    return pin_of(directory, DEVELOPMENT_CLIENT) or create(directory, DEVELOPMENT_CLIENT)
+    """Return the PIN of the client ``application``, and create it if necessary."""
+    return ensure(directory, DEVELOPMENT_CLIENT)
 
 
 def pin_of(directory: Path, client: str) -> SecretBytes | None:

@@ -18,6 +18,7 @@ from hsm_pool.cli.common.lazy import LazyGroup
 from hsm_pool.cli.common.options import data_directory_option, directory_options
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
+from hsm_pool.cli.common.terminal import warn
 from hsm_pool.client.command_lines import quote
 from hsm_pool.client.connection import Connection, NoClient, load_running
 from hsm_pool.common.process import interpreter
@@ -129,7 +130,7 @@ def pin(client: str, data_dir: Path, as_json: bool) -> None:
 
     connection = load_running(data_dir)
     home, client = Path(connection.data_directory), _client(connection, client)
-    found = (pins.pin_of(home, client) or pins.create(home, client)).reveal().decode()
+    found = pins.ensure(home, client).reveal().decode()
     report({"client": client, "pin": found}, as_json=as_json, text=found)
 
 
@@ -156,7 +157,6 @@ def setup(
     If you give --module-file, p11-kit starts a separate server for each program instead. Every program that
     uses p11-kit then finds the tokens, until you delete the module file.
     """
-    from hsm_pool.pkcs11 import pins
     from hsm_pool.pkcs11.waiting import await_server
 
     if public_client is not None and not module_file:
@@ -166,7 +166,6 @@ def setup(
         )
     connection = load_running(data_dir)
     home, module = Path(connection.data_directory), client_module()
-    pin_ = pins.pin_of(home, pins.DEVELOPMENT_CLIENT)
     if module_file:
         command = interpreter.module_command("hsm_pool.cli", "pkcs11", "stdio", "--data-dir", str(home))
         if public_client is not None:
@@ -183,8 +182,7 @@ def setup(
         "PKCS11_MODULE_PATH": str(module),
         "PKCS11_PROVIDER_MODULE": str(module),
         "PKCS11_JAVA_CONFIGURATION": str(java),
-        "PKCS11_PIN": pin_.reveal().decode() if pin_ else "",
-        "PKCS11_PIN_FILE": str(pins.path_of(home, pins.DEVELOPMENT_CLIENT)),
+        **_pin_variables(home),
     }
     serves = await_server(_socket(connection, path), _START_SECONDS)
     exports = [f"export {name}={quote(value)}" for name, value in found.items() if value]
@@ -196,10 +194,29 @@ def setup(
     )
 
 
+def _pin_variables(home: Path) -> dict[str, str]:
+    """Return the default client's PIN and its file; both are empty if another machine has that client."""
+    from hsm_pool.pkcs11 import pins
+
+    client = pins.DEVELOPMENT_CLIENT
+    if not _has_client(home, client):
+        warn(
+            f"no PIN is exported, because this data directory has no client {client}; "
+            "mhsm pkcs11 pin CLIENT prints another client's PIN"
+        )
+        return {"PKCS11_PIN": "", "PKCS11_PIN_FILE": ""}
+    pin_ = pins.ensure(home, client).reveal().decode()
+    return {"PKCS11_PIN": pin_, "PKCS11_PIN_FILE": str(pins.path_of(home, client))}
+
+
+def _has_client(home: Path, name: str) -> bool:
+    return "/" not in name and (home / "clients" / f"{name}.key").is_file()
+
+
 def _client(connection: Connection, name: str) -> str:
     """Return a client's name without "client/". Raise NoClient if the pool has no such client."""
     name = name.removeprefix("client/")
-    if "/" in name or not (Path(connection.data_directory) / "clients" / f"{name}.key").is_file():
+    if not _has_client(Path(connection.data_directory), name):
         raise NoClient(f"the pool has no client {name}")
     return name
 
