@@ -196,7 +196,9 @@ class Reader:
             kind = self.length()
             if self.byte():
                 self.length()  # the value's length in the caller's memory
-                template[kind] = self._value(kind, depth)
+                value = self._value(kind, depth)
+                if template.setdefault(kind, value) != value:
+                    raise Refused(ReturnValue.TEMPLATE_INCONSISTENT)
         return template
 
     def wanted_attributes(self) -> list[tuple[int, int]]:

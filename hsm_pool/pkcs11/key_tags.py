@@ -35,15 +35,16 @@ class HalfTags:
     def updated(self, tags: Mapping[str, str], template: Template) -> dict[str, str]:
         """Return a copy of a key's tags that also stores the attributes in ``template``.
 
-        Boolean attributes are stored as words in the "flags" tag. This method adds such words, but never
-        removes any.
+        Boolean attributes are stored as words in the "flags" tag. A word is removed if the template
+        gives its attribute the opposite value.
 
         Raises:
             Refused: The subject or the list of mechanisms is too long.
         """
-        changes: dict[str, str] = {}
-        if added := {word for word, (kind, value) in self.flags.items() if template.get(kind) is value}:
-            changes["flags"] = " ".join(sorted(added.union(self._get(tags, "flags").split())))
+        words = {word for word in self._get(tags, "flags").split() if word not in self.flags}
+        current = self.attributes(tags) | template
+        words |= {word for word, (kind, value) in self.flags.items() if current.get(kind) is value}
+        changes = {"flags": " ".join(sorted(words))}
         if isinstance(mechanisms := template.get(Attribute.ALLOWED_MECHANISMS), list):
             changes["mechanisms"] = " ".join(f"{mechanism:x}" for mechanism in mechanisms)
         if isinstance(subject := template.get(Attribute.SUBJECT), bytes):
@@ -53,8 +54,13 @@ class HalfTags:
             changes[_SUBJECT_TAGS[-1]] = rest
         if any(len(value) > limits.TAG_LENGTH_MAX for value in changes.values()):
             raise Refused(ReturnValue.ATTRIBUTE_VALUE_INVALID)
-        changed = {self.prefix + name: value for name, value in changes.items()}
-        return {name: value for name, value in {**tags, **changed}.items() if value or name not in changed}
+        result = dict(tags)
+        for name, value in changes.items():
+            if value or name == "mechanisms":  # an empty list must read back, and a missing one does not
+                result[self.prefix + name] = value
+            else:
+                result.pop(self.prefix + name, None)
+        return result
 
     def attributes(self, tags: Mapping[str, str]) -> Template:
         """Return the attributes stored in ``tags``.
@@ -63,7 +69,8 @@ class HalfTags:
         """
         words = self._get(tags, "flags").split()
         template: Template = {kind: value for word, (kind, value) in self.flags.items() if word in words}
-        if mechanisms := self._get(tags, "mechanisms").split():
+        if f"{self.prefix}mechanisms" in tags:
+            mechanisms = self._get(tags, "mechanisms").split()
             template[Attribute.ALLOWED_MECHANISMS] = [_mechanism(word) for word in mechanisms]
         if encoded := "".join(self._get(tags, name) for name in _SUBJECT_TAGS):
             try:
@@ -85,11 +92,33 @@ def _mechanism(word: str) -> int:
     return number if 0 <= number < UNAVAILABLE else UNAVAILABLE
 
 
+def _uses(*kinds: Attribute) -> dict[str, tuple[Attribute, bool]]:
+    """Return the flags of permissions that a key can have although the pool has no operation for them."""
+    return {kind.name.lower().replace("_", "-"): (kind, True) for kind in kinds}
+
+
 _COMMON_FLAGS: Final = {
     "undestroyable": (Attribute.DESTROYABLE, False),
     "uncopyable": (Attribute.COPYABLE, False),
+    "unmodifiable": (Attribute.MODIFIABLE, False),
+    **_uses(Attribute.DERIVE, Attribute.VERIFY),
 }
 PRIVATE_TAGS: Final = HalfTags(
-    "pkcs11-", {**_COMMON_FLAGS, "wrap-with-trusted": (Attribute.WRAP_WITH_TRUSTED, True)}
+    "pkcs11-",
+    {
+        **_COMMON_FLAGS,
+        **_uses(Attribute.SIGN, Attribute.SIGN_RECOVER, Attribute.DECRYPT, Attribute.UNWRAP),
+        "wrap-with-trusted": (Attribute.WRAP_WITH_TRUSTED, True),
+        # The value stays hidden with these, because the key is not extractable and its use needs a login.
+        "not-sensitive": (Attribute.SENSITIVE, False),
+        "not-private": (Attribute.PRIVATE, False),
+    },
 )
-PUBLIC_TAGS: Final = HalfTags("pkcs11-public-", {**_COMMON_FLAGS, "private": (Attribute.PRIVATE, True)})
+PUBLIC_TAGS: Final = HalfTags(
+    "pkcs11-public-",
+    {
+        **_COMMON_FLAGS,
+        **_uses(Attribute.VERIFY_RECOVER, Attribute.ENCRYPT, Attribute.WRAP),
+        "private": (Attribute.PRIVATE, True),
+    },
+)

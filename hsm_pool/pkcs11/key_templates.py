@@ -5,17 +5,26 @@ from __future__ import annotations
 import re
 import secrets
 from collections.abc import Sequence
+from itertools import permutations
 from typing import Final
 
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
-from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from hsm_pool import limits
 from hsm_pool.common.keys.key_kinds import Curve, KeyOperation
 from hsm_pool.pkcs11.constants import Attribute, KeyType, ObjectClass, ReturnValue
 from hsm_pool.pkcs11.encoding import Template
-from hsm_pool.pkcs11.objects import CURVE_CLASSES, CURVES, FIXED_TAG, ID_TAG, LABEL_TAG, SESSION_TAG, USES
+from hsm_pool.pkcs11.objects import (
+    CURVE_CLASSES,
+    CURVES,
+    ID_TAG,
+    LABEL_TAG,
+    PUBLIC_ID_TAG,
+    PUBLIC_LABEL_TAG,
+    SESSION_TAG,
+    USES,
+)
 from hsm_pool.pkcs11.refusals import Refused
 from security_domain import rsa_keys
 from security_domain.errors import UnreadableFile
@@ -58,7 +67,7 @@ def label_of(template: Template) -> str:
 
 
 def tags_for(template: Template, name: str, before: dict[str, str] | None = None) -> dict[str, str]:
-    """Return the key tags that store a template's CKA_LABEL, CKA_ID, CKA_TOKEN and CKA_MODIFIABLE.
+    """Return the key tags that store a private or secret key's CKA_LABEL, CKA_ID and CKA_TOKEN.
 
     ``before`` has the key's current tags, and is None for a new key.
     """
@@ -67,17 +76,32 @@ def tags_for(template: Template, name: str, before: dict[str, str] | None = None
         label = label_of(template)
         if label != name or LABEL_TAG in tags:
             tags[LABEL_TAG] = label
-    if chosen := bytes_attribute(template, Attribute.ID):
-        if 2 * len(chosen) > limits.TAG_LENGTH_MAX:
-            raise Refused(ReturnValue.ATTRIBUTE_VALUE_INVALID)
-        tags[ID_TAG] = chosen.hex()
+    if Attribute.ID in template:
+        tags[ID_TAG] = _encoded_id(template)
     if Attribute.TOKEN in template or before is None:
         tags.pop(SESSION_TAG, None)
         if not template.get(Attribute.TOKEN, False):
             tags[SESSION_TAG] = "yes"
-    if template.get(Attribute.MODIFIABLE) is False:
-        tags[FIXED_TAG] = "yes"
     return tags
+
+
+def public_tags_for(template: Template) -> dict[str, str]:
+    """Return the key tags that store a public key's CKA_LABEL and CKA_ID."""
+    tags = {PUBLIC_LABEL_TAG: label_of(template)} if Attribute.LABEL in template else {}
+    return tags | ({PUBLIC_ID_TAG: _encoded_id(template)} if Attribute.ID in template else {})
+
+
+def _encoded_id(template: Template) -> str:
+    encoded = bytes_attribute(template, Attribute.ID).hex()
+    if len(encoded) > limits.TAG_LENGTH_MAX:
+        raise Refused(ReturnValue.ATTRIBUTE_VALUE_INVALID)
+    return encoded
+
+
+def without_operations(kind: int, template: Template) -> Template:
+    """Return a template without the usage attributes that the pool stores as a key's operations."""
+    stored = {use for use, operation in USES.items() if operation in _OPERATIONS_BY_TYPE[kind]}
+    return {use: value for use, value in template.items() if use not in stored}
 
 
 def operations_for(kind: int, *templates: Template) -> Sequence[str]:
@@ -86,13 +110,10 @@ def operations_for(kind: int, *templates: Template) -> Sequence[str]:
     The result contains every operation that the key type supports, except those that a template disables.
 
     Raises:
-        Refused: No operation remains, or a template asks for an extractable key.
+        Refused: No operation remains.
     """
     allowed = set(_OPERATIONS_BY_TYPE[kind])
     for template in templates:
-        # Common programs ask for non-sensitive keys but never read them, so CKA_SENSITIVE is not checked.
-        if template.get(Attribute.EXTRACTABLE):
-            raise Refused(ReturnValue.TEMPLATE_INCONSISTENT)
         allowed -= {operation for use, operation in USES.items() if template.get(use) is False}
     if not allowed:
         raise Refused(ReturnValue.TEMPLATE_INCONSISTENT)
@@ -108,8 +129,8 @@ def curve_of(template: Template) -> Curve:
     return curve
 
 
-def private_key_der(template: Template) -> bytes:
-    """Build a PKCS #8 key from a template, or raise Refused if components are missing or inconsistent."""
+def private_key(template: Template) -> rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey:
+    """Build a key from a template, or raise Refused if components are missing or inconsistent."""
     if any(len(bytes_attribute(template, kind)) > _PART_BYTES_MAX for kind in _PARTS):
         raise Refused(ReturnValue.ATTRIBUTE_VALUE_INVALID)
     parts = {kind: int.from_bytes(bytes_attribute(template, kind)) for kind in _PARTS}
@@ -125,7 +146,7 @@ def private_key_der(template: Template) -> bytes:
             raise Refused(ReturnValue.TEMPLATE_INCONSISTENT)
     except (ValueError, ArithmeticError, UnsupportedAlgorithm, UnreadableFile):
         raise Refused(ReturnValue.ATTRIBUTE_VALUE_INVALID) from None
-    return key.private_bytes(Encoding.DER, PrivateFormat.PKCS8, NoEncryption())
+    return key
 
 
 def _rsa(parts: dict[Attribute, int]) -> rsa.RSAPrivateKey:
@@ -139,7 +160,18 @@ def _rsa(parts: dict[Attribute, int]) -> rsa.RSAPrivateKey:
     else:
         numbers = rsa_keys.from_exponents(n, e, d)
     rsa_keys.check_consistency(numbers)
+    # The numbers that the key was not built from must belong to it too. Recovered primes are in any order.
+    given = [parts[kind] for kind in _DERIVED_PARTS]
+    if not any(
+        all(part in {0, derived} for part, derived in zip(given, _derived_parts(d, *primes), strict=True))
+        for primes in permutations((numbers.p, numbers.q))
+    ):
+        raise Refused(ReturnValue.TEMPLATE_INCONSISTENT)
     return numbers.private_key(unsafe_skip_rsa_key_validation=True)  # the pool tests the primes on import
+
+
+def _derived_parts(d: int, p: int, q: int) -> tuple[int, ...]:
+    return p, q, rsa.rsa_crt_dmp1(d, p), rsa.rsa_crt_dmq1(d, q), rsa.rsa_crt_iqmp(p, q)
 
 
 def class_of(template: Template) -> ObjectClass:
@@ -154,10 +186,11 @@ def class_of(template: Template) -> ObjectClass:
 _PART_BYTES_MAX: Final = 4096 // 8 + 1
 """Maximum size of a key component: 4096 bits plus a leading zero byte."""
 _PRIMES: Final = (Attribute.PRIME_1, Attribute.PRIME_2)
+_DERIVED_PARTS: Final = (*_PRIMES, Attribute.EXPONENT_1, Attribute.EXPONENT_2, Attribute.COEFFICIENT)
 _PARTS: Final = (
     Attribute.VALUE,
     Attribute.MODULUS,
     Attribute.PUBLIC_EXPONENT,
     Attribute.PRIVATE_EXPONENT,
-    *_PRIMES,
+    *_DERIVED_PARTS,
 )

@@ -8,29 +8,29 @@ from dataclasses import replace
 from typing import Final
 
 from hsm_pool.errors import DecryptionFailed
-from hsm_pool.pkcs11 import public_operations, restrictions
+from hsm_pool.pkcs11 import changes, new_keys, public_operations, restrictions
 from hsm_pool.pkcs11.application import SESSION_OBJECT_BYTES_MAX, Application, Session
 from hsm_pool.pkcs11.constants import Attribute, KeyType, MechanismFlag, ObjectClass, ReturnValue
 from hsm_pool.pkcs11.encoding import EMPTY, TEMPLATES, RequestedMechanism, Space, Template, Value
 from hsm_pool.pkcs11.key_templates import bytes_attribute, class_of
 from hsm_pool.pkcs11.mechanisms import require_mechanism
-from hsm_pool.pkcs11.objects import TokenObject, size_of, with_defaults
+from hsm_pool.pkcs11.objects import TokenObject, public_attributes, size_of, with_defaults
 from hsm_pool.pkcs11.open_objects import parse_public_object
 from hsm_pool.pkcs11.operations import rsa_algorithm
 from hsm_pool.pkcs11.refusals import Refused
-from hsm_pool.pkcs11.user import check_change, check_copy
 
 _NO_HANDLE: Final = ReturnValue.OBJECT_HANDLE_INVALID
 _RESPONSE_BYTES_MAX: Final = 2 * SESSION_OBJECT_BYTES_MAX
 
 
 def create_object(application: Application, session: int, template: Template) -> tuple[int]:
-    return (_create(application, application.session(session), template),)
+    own = application.session(session)
+    restrictions.check_template(template)
+    return (_create(application, own, template),)
 
 
 def _create(application: Application, session: Session, template: Template) -> int:
     kind = class_of(template)
-    restrictions.check_template(template)
     _check_size(template)
     application.check_capacity()
     user = application.user(session)
@@ -71,10 +71,12 @@ def copy_object(application: Application, session: int, handle: int, template: T
     """A pool key is never duplicated. This call can only convert it from a session key to a token object."""
     own = application.session(session)
     found = application.object(own, handle, _NO_HANDLE)
-    check_copy(found, template)
+    template = changes.to_copy(found, template)
     _check_writable(own, template)
     if not found.is_key:
-        return (_create(application, own, found.attributes | template),)
+        # The original is copyable, but a copy that becomes a key in the pool is not.
+        inherited = {kind: value for kind, value in found.attributes.items() if kind != Attribute.COPYABLE}
+        return (_create(application, own, inherited | template),)
     token_object = application.user(own).change(found, template)
     for item in application.sessions_at(own.token.slot):  # it is no longer a session object
         item.handles.discard(handle)
@@ -130,7 +132,7 @@ def get_attribute_value(
 def set_attribute_value(application: Application, session: int, handle: int, template: Template) -> tuple[()]:
     own = application.session(session)
     item = application.object(own, handle, _NO_HANDLE)
-    check_change(item, template)
+    template = changes.to_set(item, template)
     if item.is_session_object and not item.key_name:
         changed = replace(item, attributes=item.attributes | template)
         _check_size(changed.attributes)
@@ -175,31 +177,46 @@ def find_objects_final(application: Application, session: int) -> tuple[()]:
 def generate_key(
     application: Application, session: int, mechanism: RequestedMechanism, template: Template
 ) -> tuple[int]:
-    (created,) = _generate(application, session, mechanism, template)
-    return (created,)
+    own = application.session(session)
+    require_mechanism(mechanism.number, MechanismFlag.GENERATE)
+    new = _plan_generation(application, own, mechanism, template, {})
+    return (application.register(own, application.user(own).generate(new)[0]),)
 
 
 def generate_key_pair(
     application: Application, session: int, mechanism: RequestedMechanism, public: Template, private: Template
 ) -> tuple[int, int]:
-    secret_half, public_half = _generate(application, session, mechanism, public, private)
-    return public_half, secret_half
-
-
-def _generate(
-    application: Application, session: int, mechanism: RequestedMechanism, *templates: Template
-) -> list[int]:
     own = application.session(session)
-    require_mechanism(
-        mechanism.number,
-        MechanismFlag.GENERATE_KEY_PAIR if len(templates) > 1 else MechanismFlag.GENERATE,
-    )
-    for template in templates:
+    require_mechanism(mechanism.number, MechanismFlag.GENERATE_KEY_PAIR)
+    new = _plan_generation(application, own, mechanism, private, public)
+    user = application.user(own)
+    key, *halves = user.generate(new)
+    if halves:
+        public_handle = application.register(own, halves[0])
+    else:
+        names = {kind: key.attributes[kind] for kind in (Attribute.LABEL, Attribute.ID)}
+        material = public_attributes(key.get_bytes(Attribute.PUBLIC_KEY_INFO))
+        try:
+            public_handle = _create(application, own, names | material | public)
+        except (Refused, OSError):
+            user.delete_session_key(key)  # a failed call creates no object
+            raise
+    return public_handle, application.register(own, key)
+
+
+def _plan_generation(
+    application: Application,
+    session: Session,
+    mechanism: RequestedMechanism,
+    private: Template,
+    public: Template,
+) -> new_keys.NewKey:
+    for template in (public, private):
         restrictions.check_template(template)
-    _check_writable(own, templates[0] | templates[-1])
+        _check_writable(session, template)
     application.check_capacity()
-    created = application.user(own).generate(mechanism.number, *templates)
-    return [application.register(own, item) for item in created]
+    application.user(session)
+    return new_keys.to_generate(mechanism.number, private, public)
 
 
 def wrap_key(
@@ -249,8 +266,12 @@ def unwrap_key(
     key = application.key(own, handle, mechanism.number, ReturnValue.UNWRAPPING_KEY_HANDLE_INVALID)
     if key.get(Attribute.KEY_TYPE) != KeyType.RSA or key.get(Attribute.CLASS) != ObjectClass.PRIVATE_KEY:
         raise Refused(ReturnValue.UNWRAPPING_KEY_TYPE_INCONSISTENT)
-    if template.get(Attribute.CLASS, ObjectClass.SECRET_KEY) != ObjectClass.SECRET_KEY:
+    if (
+        template.get(Attribute.CLASS, ObjectClass.SECRET_KEY) != ObjectClass.SECRET_KEY
+        or Attribute.VALUE in template
+    ):
         raise Refused(ReturnValue.TEMPLATE_INCONSISTENT)
+    restrictions.check_template(template)
     if len(wrapped) != public_operations.signature_bytes(key):
         raise Refused(ReturnValue.WRAPPED_KEY_LEN_RANGE)
     try:

@@ -12,6 +12,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from hsm_pool.common.keys.key_kinds import Curve, KeyOperation
 from hsm_pool.common.keys.key_kinds import KeyType as PoolKeyType
+from hsm_pool.pkcs11 import read_back
 from hsm_pool.pkcs11.constants import UNAVAILABLE, X_509, Attribute, KeyType, ObjectClass, ReturnValue
 from hsm_pool.pkcs11.encoding import Template, Value
 from hsm_pool.pkcs11.key_tags import PRIVATE_TAGS, PUBLIC_TAGS
@@ -29,10 +30,13 @@ LABEL_TAG: Final = "pkcs11-label"
 """The tag that stores CKA_LABEL when it differs from the key's name."""
 ID_TAG: Final = "pkcs11-id"
 """The tag that stores an application-chosen CKA_ID, hex-encoded."""
+PUBLIC_LABEL_TAG: Final = "pkcs11-public-label"
+PUBLIC_ID_TAG: Final = "pkcs11-public-id"
+"""The tags that store a public key's own CKA_LABEL and CKA_ID. Without them, it has the private key's."""
 SESSION_TAG: Final = "pkcs11-session"
 """The tag that marks a session key; its value identifies the server that created it."""
 FIXED_TAG: Final = "pkcs11-fixed"
-"""The tag that marks a key as not modifiable, so that its label and ID cannot change."""
+"""The tag with which release 2.0 and earlier marked both halves of a key as not modifiable."""
 PUBLIC_TAG: Final = "pkcs11-public"
 """The tag that records the state of a key pair's public key object: implicit or destroyed.
 
@@ -98,7 +102,7 @@ _CLASS_DEFAULTS: Final[dict[object, Template]] = {
     ObjectClass.PRIVATE_KEY: {**_KEY_DEFAULTS, Attribute.SUBJECT: b"", Attribute.WRAP_WITH_TRUSTED: False},
     ObjectClass.SECRET_KEY: {**_KEY_DEFAULTS, Attribute.TRUSTED: False, Attribute.WRAP_WITH_TRUSTED: False},
 }
-_SECRET_PARTS: Final[dict[int, frozenset[int]]] = {
+SECRET_PARTS: Final[dict[int, frozenset[int]]] = {
     KeyType.RSA: frozenset(
         {
             Attribute.PRIVATE_EXPONENT,
@@ -129,7 +133,7 @@ class TokenObject:
     def matches(self, template: Template) -> bool:
         """Return whether the object matches a search template. One with a secret attribute never matches."""
         return self.secret.isdisjoint(template) and all(
-            self.attributes.get(kind) == value for kind, value in template.items()
+            read_back.is_same(kind, self.attributes.get(kind), value) for kind, value in template.items()
         )
 
     def get(self, kind: Attribute, default: Value = b"") -> Value:
@@ -152,8 +156,13 @@ class TokenObject:
 
     @property
     def is_private(self) -> bool:
-        """Whether access requires a login (CKA_PRIVATE)."""
-        return self.attributes.get(Attribute.PRIVATE) is not False
+        """Whether access requires a login (CKA_PRIVATE). It always does for a private or secret pool key."""
+        return self.is_key or self.attributes.get(Attribute.PRIVATE) is not False
+
+    @property
+    def is_modifiable(self) -> bool:
+        """Whether C_SetAttributeValue may change this object (CKA_MODIFIABLE)."""
+        return self.attributes.get(Attribute.MODIFIABLE) is not False
 
     @property
     def is_destroyable(self) -> bool:
@@ -179,20 +188,22 @@ def with_defaults(attributes: Template) -> Template:
     return _STORAGE_DEFAULTS | _CLASS_DEFAULTS.get(attributes.get(Attribute.CLASS), {}) | attributes
 
 
-def objects_of(key: keys_pb2.Key) -> list[TokenObject]:
+def objects_of(key: keys_pb2.Key, material: Template | None = None) -> list[TokenObject]:
     """Return the PKCS #11 objects that represent a pool key.
 
     These are a private and a public key for RSA and EC, a secret key for AES, and none for other key types.
+    ``material`` replaces the attributes of the public key, for a key that does not exist yet.
     """
     kind = _KINDS.get(key.key_type)
     if kind is None:
         return []
+    private_label, public_label = labels_of(key)
     shared: Template = {
         Attribute.TOKEN: SESSION_TAG not in key.tags,
         Attribute.MODIFIABLE: FIXED_TAG not in key.tags,
         Attribute.COPYABLE: SESSION_TAG in key.tags,  # only to turn it into a token object
         Attribute.KEY_TYPE: kind,
-        Attribute.LABEL: key.tags.get(LABEL_TAG, _key_id(key.name)).encode(),
+        Attribute.LABEL: private_label,
         Attribute.ID: id_of(key.name, key.tags),
         Attribute.START_DATE: _date(key.attributes, "not_before"),
         Attribute.END_DATE: _date(key.attributes, "expires"),
@@ -200,7 +211,7 @@ def objects_of(key: keys_pb2.Key) -> list[TokenObject]:
     }
     protected = {**shared, Attribute.PRIVATE: True, Attribute.SENSITIVE: True, Attribute.EXTRACTABLE: False}
     protected[Attribute.ALWAYS_AUTHENTICATE] = False
-    protected |= PRIVATE_TAGS.attributes(key.tags)
+    stored = PRIVATE_TAGS.attributes(key.tags)
     if kind == KeyType.AES:
         specific: Template = {
             Attribute.CLASS: ObjectClass.SECRET_KEY,
@@ -208,20 +219,23 @@ def objects_of(key: keys_pb2.Key) -> list[TokenObject]:
         }
         # The pool's symmetric keys sign only digests, for which PKCS #11 has no mechanism.
         uses = {**_uses(key, USES), Attribute.SIGN: False, Attribute.VERIFY: False}
-        secret = with_defaults({**protected, **uses, **specific})
-        return [TokenObject(f"secret {key.name}", secret, _SECRET_PARTS[kind], key.name)]
-    public = public_attributes(key.public_key_der)
+        secret = with_defaults({**protected, **uses, **specific, **stored})
+        return [TokenObject(f"secret {key.name}", secret, SECRET_PARTS[kind], key.name)]
+    public = {**(material or public_attributes(key.public_key_der)), Attribute.CLASS: ObjectClass.PUBLIC_KEY}
     private = {
         **protected,
         **public,
         **_uses(key, _PRIVATE_USES),
         Attribute.CLASS: ObjectClass.PRIVATE_KEY,
         Attribute.SIGN_RECOVER: False,
+        **stored,
     }
-    halves = [TokenObject(f"private {key.name}", with_defaults(private), _SECRET_PARTS[kind], key.name)]
+    halves = [TokenObject(f"private {key.name}", with_defaults(private), SECRET_PARTS[kind], key.name)]
     if key.tags.get(PUBLIC_TAG) != PUBLIC_DESTROYED:
         public |= shared | _uses(key, _PUBLIC_USES) | {Attribute.PRIVATE: False}
-        public |= PUBLIC_TAGS.attributes(key.tags)
+        public |= PUBLIC_TAGS.attributes(key.tags) | {Attribute.LABEL: public_label}
+        if PUBLIC_ID_TAG in key.tags:
+            public[Attribute.ID] = _decode_id(key.tags[PUBLIC_ID_TAG])
         # Use the identity of the file that stores it once the private key is destroyed, so its handle
         # survives.
         identity = f"kept {hashlib.sha256(key.name.encode()).hexdigest()[:32]}"
@@ -252,7 +266,7 @@ def public_attributes(der: bytes) -> Template:
     return common | {
         Attribute.KEY_TYPE: KeyType.EC,
         Attribute.EC_PARAMS: _PARAMETERS[key.curve.name],
-        Attribute.EC_POINT: _octet_string(point),
+        Attribute.EC_POINT: read_back.octet_string(point),
     }
 
 
@@ -283,8 +297,10 @@ def encode_integer(number: int) -> bytes:
     return number.to_bytes((number.bit_length() + 7) // 8)
 
 
-def _key_id(name: str) -> str:
-    return name.split("/")[-3]
+def labels_of(key: keys_pb2.Key) -> tuple[bytes, bytes]:
+    """Return the CKA_LABEL of a pool key's private or secret key, and that of its public key."""
+    label = key.tags.get(LABEL_TAG, key.name.split("/")[-3])
+    return label.encode(), key.tags.get(PUBLIC_LABEL_TAG, label).encode()
 
 
 def id_of(name: str, tags: Mapping[str, str]) -> bytes:
@@ -292,8 +308,12 @@ def id_of(name: str, tags: Mapping[str, str]) -> bytes:
 
     The ID comes from ``tags`` if one is stored there. Otherwise it is the version's hexadecimal ID as bytes.
     """
+    return _decode_id(tags.get(ID_TAG, name.rpartition("/")[2]))
+
+
+def _decode_id(text: str) -> bytes:
     try:
-        return bytes.fromhex(tags.get(ID_TAG, name.rpartition("/")[2]))
+        return bytes.fromhex(text)
     except ValueError:  # the tag was written through another API
         return b""
 
@@ -309,15 +329,9 @@ def _day(time: datetime) -> bytes:
     return time.strftime("%Y%m%d").encode()
 
 
-def _octet_string(data: bytes) -> bytes:
-    from asn1crypto.core import OctetString
-
-    encoded: bytes = OctetString(data).dump()
-    return encoded
-
-
-_KINDS: Final[dict[int, KeyType]] = {
-    PoolKeyType.RSA: KeyType.RSA,
-    PoolKeyType.EC: KeyType.EC,
-    PoolKeyType.OCT: KeyType.AES,
+POOL_KEY_TYPES: Final = {
+    KeyType.RSA: PoolKeyType.RSA,
+    KeyType.EC: PoolKeyType.EC,
+    KeyType.AES: PoolKeyType.OCT,
 }
+_KINDS: Final[dict[int, KeyType]] = {pool_type: kind for kind, pool_type in POOL_KEY_TYPES.items()}

@@ -1,6 +1,6 @@
 """Parses the certificates and public keys that applications create on a token.
 
-Attributes derived from the certificate or key itself override those in the application's template.
+The certificate or key itself supplies the attributes that the template lacks.
 """
 
 from __future__ import annotations
@@ -12,34 +12,32 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from cryptography.x509 import InvalidVersion, load_der_x509_certificate
 
-from hsm_pool.pkcs11.constants import Attribute, KeyType, ObjectClass, ReturnValue
+from hsm_pool.pkcs11 import read_back
+from hsm_pool.pkcs11.constants import X_509, Attribute, KeyType, ObjectClass, ReturnValue
 from hsm_pool.pkcs11.encoding import Template
 from hsm_pool.pkcs11.key_templates import bytes_attribute, curve_of
 from hsm_pool.pkcs11.objects import CURVE_CLASSES, certificate_attributes, public_attributes, with_defaults
 from hsm_pool.pkcs11.refusals import Refused
 from security_domain.errors import UnreadableFile
 
-_KINDS: Final = (Attribute.CLASS, Attribute.KEY_TYPE)
-
 
 def parse_public_object(template: Template) -> Template:
     """Return the attributes of the certificate or the public key that a template holds.
 
     Raises:
-        Refused: The template holds no valid certificate or public key, or declares a type that differs from
-            the actual type of that certificate or key.
+        Refused: The template holds no valid certificate or public key, or contradicts it.
     """
     try:
         if template.get(Attribute.CLASS) == ObjectClass.CERTIFICATE:
             der = _require(template, Attribute.VALUE)
             load_der_x509_certificate(der)  # validates the encoding
-            parsed = certificate_attributes(der)
+            # The other attributes only describe it. Java, for one, has its own form of the serial number.
+            parsed = certificate_attributes(der) | template | {Attribute.CERTIFICATE_TYPE: X_509}
         else:
             parsed = public_attributes(_public_key_der(template))
     except (ValueError, TypeError, KeyError, UnsupportedAlgorithm, InvalidVersion, UnreadableFile):
         raise Refused(ReturnValue.ATTRIBUTE_VALUE_INVALID) from None
-    if any(template.get(kind, parsed.get(kind)) != parsed.get(kind) for kind in _KINDS):
-        raise Refused(ReturnValue.TEMPLATE_INCONSISTENT)
+    read_back.check(template, template | parsed)
     defaults: Template = {Attribute.LABEL: b"", Attribute.ID: b"", Attribute.PRIVATE: False}
     return with_defaults({**defaults, **_USES.get(parsed.get(Attribute.KEY_TYPE), {}), **template, **parsed})
 

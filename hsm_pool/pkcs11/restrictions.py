@@ -9,22 +9,32 @@ from __future__ import annotations
 from datetime import UTC, date, datetime, time
 from typing import Final
 
-from hsm_pool.pkcs11.constants import Attribute, ObjectClass, ReturnValue
+from hsm_pool.pkcs11 import read_back
+from hsm_pool.pkcs11.constants import UNAVAILABLE, Attribute, ObjectClass, ReturnValue
 from hsm_pool.pkcs11.encoding import Template
 from hsm_pool.pkcs11.objects import TokenObject
 from hsm_pool.pkcs11.refusals import Refused
 
 _ARRAY_ATTRIBUTE: Final = 0x40000000
 """CKF_ARRAY_ATTRIBUTE: set in the type of every nested template, and of CKA_ALLOWED_MECHANISMS."""
+_SET_BY_TOKEN: Final = {
+    Attribute.TRUSTED: False,  # only a security officer may set it
+    Attribute.LOCAL: False,
+    Attribute.ALWAYS_SENSITIVE: False,
+    Attribute.NEVER_EXTRACTABLE: False,
+    Attribute.KEY_GEN_MECHANISM: UNAVAILABLE,
+    Attribute.UNIQUE_ID: None,
+}
+"""The only value, if any, that a template may give each of these attributes."""
 _DATE_BYTES: Final = 8
 _LAST_SECOND: Final = time(23, 59, 59)
 
 
 def check_template(template: Template) -> None:
-    """Reject a new object's template if it has a restriction that the token cannot enforce."""
+    """Reject a new object's template if it has a read-only attribute, or an unenforceable restriction."""
     if any(kind & _ARRAY_ATTRIBUTE and kind != Attribute.ALLOWED_MECHANISMS for kind in template):
         raise Refused(ReturnValue.ATTRIBUTE_TYPE_INVALID)
-    if template.get(Attribute.TRUSTED):  # only a security officer may set it
+    if any(template.get(kind, value) != value for kind, value in _SET_BY_TOKEN.items()):
         raise Refused(ReturnValue.ATTRIBUTE_READ_ONLY)
     if template.get(Attribute.ALWAYS_AUTHENTICATE) or template.get(Attribute.SECONDARY_AUTH):
         raise Refused(ReturnValue.TEMPLATE_INCONSISTENT)
@@ -72,7 +82,7 @@ def check_dates(key: TokenObject) -> None:
 
 def _date(template: Template, kind: Attribute) -> date | None:
     value = template.get(kind)
-    if not isinstance(value, bytes) or not value.strip(b"\x000 "):  # some programs send a zeroed CK_DATE
+    if not isinstance(value, bytes) or read_back.is_empty_date(value):
         return None
     if len(value) != _DATE_BYTES or not value.isdigit():
         raise Refused(ReturnValue.ATTRIBUTE_VALUE_INVALID)

@@ -76,6 +76,7 @@ def test_key_material_cannot_be_extracted(call: Caller, session: int) -> None:
             assert attributes == [{}, ReturnValue.ATTRIBUTE_SENSITIVE]
         wrapped = returned(call, "WrapKey", session, Mechanism.RSA_PKCS, public, handle, SPACE)
         assert wrapped is ReturnValue.KEY_UNEXTRACTABLE
+        call("SetAttributeValue", session, handle, {Attribute.SENSITIVE: True})
         for change in ({Attribute.SENSITIVE: False}, {Attribute.EXTRACTABLE: True}):
             assert (
                 returned(call, "SetAttributeValue", session, handle, change)

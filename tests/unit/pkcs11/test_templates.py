@@ -11,7 +11,6 @@ from cryptography.hazmat.primitives.serialization import (
     NoEncryption,
     PrivateFormat,
     PublicFormat,
-    load_der_private_key,
 )
 from hypothesis import given
 from hypothesis import strategies as st
@@ -46,7 +45,7 @@ def test_a_key_shows_the_label_and_id_it_was_created_with(label: str, chosen: by
         assert all(len(value) <= limits.TAG_LENGTH_MAX for value in tags.values())
         (key,) = shown(taken, tags, key_type=PoolKeyType.OCT, size_bits=256)
         assert key.get(Attribute.LABEL) == label.encode()
-        assert key.get(Attribute.ID) == (chosen or bytes.fromhex(VERSION))
+        assert key.get(Attribute.ID) == chosen
         assert key.get(Attribute.TOKEN) is lasts
 
 
@@ -74,13 +73,9 @@ def test_operations_are_those_of_the_key_type_minus_the_disabled_ones() -> None:
     assert key_templates.operations_for(KeyType.EC, {Attribute.SIGN: True, Attribute.VERIFY: False}) == [
         "sign"
     ]
-    for template in (
-        {Attribute.EXTRACTABLE: True},  # G3
-        {Attribute.SIGN: False, Attribute.VERIFY: False},
-    ):
-        with pytest.raises(Refused) as refused:
-            key_templates.operations_for(KeyType.EC, template)
-        assert refused.value.value is ReturnValue.TEMPLATE_INCONSISTENT
+    with pytest.raises(Refused) as refused:
+        key_templates.operations_for(KeyType.EC, {Attribute.SIGN: False, Attribute.VERIFY: False})
+    assert refused.value.value is ReturnValue.TEMPLATE_INCONSISTENT
 
 
 @pytest.mark.parametrize("with_primes", [True, False])
@@ -97,7 +92,7 @@ def test_an_rsa_key_is_imported_from_its_numbers(with_primes: bool) -> None:
             Attribute.PRIME_1: encode_integer(numbers.p),
             Attribute.PRIME_2: encode_integer(numbers.q),
         }
-    private_key = load_der_private_key(key_templates.private_key_der(template), None)
+    private_key = key_templates.private_key(template)
     assert isinstance(private_key, rsa.RSAPrivateKey)
     assert private_key.private_numbers().d == numbers.d
     for wrong in (
@@ -106,7 +101,7 @@ def test_an_rsa_key_is_imported_from_its_numbers(with_primes: bool) -> None:
         {Attribute.PRIME_1: b"\1", Attribute.PRIME_2: b"\1"},
     ):
         with pytest.raises(Refused) as refused:
-            key_templates.private_key_der(template | wrong)
+            key_templates.private_key(template | wrong)
         assert refused.value.value is ReturnValue.ATTRIBUTE_VALUE_INVALID
 
 
@@ -119,7 +114,7 @@ def test_an_ec_key_is_imported_from_its_scalar_and_shows_its_public_key() -> Non
         Attribute.EC_PARAMS: public.get(Attribute.EC_PARAMS),
         Attribute.VALUE: encode_integer(key.private_numbers().private_value),
     }
-    assert key_templates.private_key_der(template) == pkcs8(key)
+    assert pkcs8(key_templates.private_key(template)) == pkcs8(key)
     kinds = [one.get(Attribute.CLASS) for one in (private, public)]
     assert kinds == [ObjectClass.PRIVATE_KEY, ObjectClass.PUBLIC_KEY]
     assert private.get(Attribute.EC_POINT) == public.get(Attribute.EC_POINT)
