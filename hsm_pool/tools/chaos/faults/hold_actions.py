@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import signal
 from abc import ABC, abstractmethod
+from collections.abc import Sequence
 from typing import Final
 
 from hsm_pool.client import region_files
@@ -23,6 +24,22 @@ def affected_processes(hold: Hold) -> set[tuple[int, str]]:
     if hold.action is Action.KILL and "node_agent" in hold.parts:
         return set(hold._replace(parts=PARTS).targets)
     return set(hold.targets)
+
+
+def release_blockers(hold: Hold, remaining: Sequence[Hold]) -> list[Hold]:
+    """Return those of the holds that would remain that must be released before ``hold`` can be.
+
+    Only a drain is ended by a request: its partition must respond, and commit a write to the store.
+    """
+    if hold.action is not Action.DRAIN or not hold.parts:
+        return []
+    others = [each for each in remaining if each.action is not Action.DRAIN]
+    at_partition = [each for each in others if not affected_processes(each).isdisjoint(hold.targets)]
+    members = {
+        each: {node for node, part in affected_processes(each) if part == "store_member"} for each in others
+    }
+    has_quorum = len(set().union(*members.values())) < 2
+    return [each for each in others if each in at_partition or (members[each] and not has_quorum)]
 
 
 class HoldAction(ABC):

@@ -16,6 +16,8 @@ from hsm_pool.common.held_faults import Hold
 from hsm_pool.common.network.channel_switch import ChannelSwitch
 from hsm_pool.common.network.inner_channels import DIRECT
 from hsm_pool.tools.chaos.faults import FAULTS, HOLDABLE, holds
+from hsm_pool.tools.chaos.faults.hold_actions import release_blockers
+from hsm_pool.tools.chaos.under_test import PoolUnderTest
 from tests.support.running_pool import ROOT
 
 
@@ -57,6 +59,31 @@ def test_conflicts():
     for pair in ("pause-agent kill-store", "kill-node drain-partition", "isolate-partition drain-partition"):
         assert not holds.conflict(*map(hold, pair.split()))
     assert not holds.conflict(hold("kill-node"), hold("kill-node", 1))
+
+
+@pytest.mark.parametrize(
+    "others",
+    [
+        *([hold(name)] for name in ("pause-partition", "kill-partition", "kill-node", "isolate-partition")),
+        [hold("kill-two-stores", 1)],
+        [hold("kill-node", 1), hold("pause-store", 2)],
+    ],
+    ids=lambda others: "+".join(each.fault for each in others),
+)
+def test_a_release_of_a_drain_names_the_faults_that_prevent_it(directory, others):
+    held = [hold("drain-partition"), *others, hold("pause-issuer")]
+    held_faults.write(directory, held)
+    with pytest.raises(holds.HoldFailed) as raised:
+        holds.end(PoolUnderTest(directory), lambda each: each.fault == "drain-partition")
+    assert raised.value.reason == "FAULT_HELD"
+    assert [each for each in held[1:] if str(each) in str(raised.value)] == others
+    assert held_faults.read(directory) == held
+
+
+def test_faults_elsewhere_do_not_prevent_a_release():
+    others = [hold("pause-partition", 1), hold("kill-store"), hold("pause-agent"), hold("kill-controller")]
+    assert release_blockers(hold("drain-partition"), others) == []
+    assert release_blockers(hold("isolate-partition"), [hold("pause-partition")]) == []
 
 
 def test_the_pools_other_users_can_read_the_file(directory):
