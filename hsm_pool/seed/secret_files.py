@@ -28,6 +28,10 @@ BLANKS_MAX: Final = 256
 _NAME: Final = re.compile(rf"[0-9a-zA-Z_-]{{1,{KEY_ID_LENGTH_MAX}}}")
 _VALUE_FIELD: Final = re.compile(r"""\bvalue["']?\s*+:""")
 _NESTED: Final = "the value must be a string, a number or a boolean; nested values are not supported"
+_SECTIONS: Final = (
+    "write a .NET setting as Section--Name, which .NET's Key Vault provider reads as Section:Name"
+)
+_NO_BREAK_SPACE: Final = re.compile(r":[^\S \t\n]")
 _NULL: Final = 'the value is null; write "" for an empty secret, or put the text in quotes'
 
 
@@ -120,9 +124,19 @@ def _list_cause(text: str) -> str:
     return "the file is a list without values, such as the output of az keyvault secret list"
 
 
+def _space_cause(text: str) -> str:
+    if _NO_BREAK_SPACE.search(text):
+        return "a colon is followed by a no-break space or a similar character; replace it with a plain space"
+    return ""
+
+
 def _validate(entry: Entry) -> None:
     if not _NAME.fullmatch(entry.name):
-        raise line_error(entry.line, f"a name must have 1-{KEY_ID_LENGTH_MAX} characters of 0-9 a-z A-Z - _")
+        problem = f"a name must have 1-{KEY_ID_LENGTH_MAX} characters of 0-9 a-z A-Z - _"
+        is_setting = _NAME.fullmatch(entry.name.replace(":", "--"))
+        raise line_error(
+            entry.line, with_cause(problem, _space_cause(entry.name)), _SECTIONS if is_setting else ""
+        )
     try:
         size = len(entry.value.encode())
     except UnicodeEncodeError:
@@ -252,7 +266,8 @@ def _json_entries(text: str) -> Iterator[Entry]:
         if isinstance(value, float):
             raise line_error(line, "NaN and Infinity are not JSON numbers", "put the value in quotes")
         if not isinstance(value, str | bool):
-            raise line_error(line, _NULL if value is None else _NESTED)
+            remedy = _SECTIONS if isinstance(value, tuple) else ""
+            raise line_error(line, _NULL if value is None else _NESTED, remedy)
         string = _JSON_STRING.match(text, found.end())
         reading = mistakes.json_reading(string[0] if string else "")
         yield Entry(line, name, value if isinstance(value, str) else json.dumps(value), reading)
@@ -282,7 +297,9 @@ def _yaml_entries(text: str) -> Iterator[Entry]:
             continue
         if not in_mapping:
             if not isinstance(event, yaml.MappingStartEvent):
-                cause = _list_cause(text) if isinstance(event, yaml.SequenceStartEvent) else ""
+                cause = (
+                    _list_cause(text) if isinstance(event, yaml.SequenceStartEvent) else _space_cause(text)
+                )
                 raise line_error(line, with_cause("expected a mapping of names to values", cause))
             in_mapping = True
             continue
@@ -305,7 +322,10 @@ def _yaml_scalar(text: str, line: int, event: yaml.NodeEvent, anchors: dict[str,
         anchors[event.anchor][1].has_unused_anchor = False
         return anchors[event.anchor]
     if not isinstance(event, yaml.ScalarEvent):
-        raise line_error(line, _NESTED, "put a value that starts with [ or { in quotes")
+        is_section = isinstance(event, yaml.MappingStartEvent) and not event.flow_style
+        raise line_error(
+            line, _NESTED, _SECTIONS if is_section else "put a value that starts with [ or { in quotes"
+        )
     if event.tag not in YAML_TAGS:
         raise line_error(line, mistakes.UNKNOWN_TAG)
     scalar = event, mistakes.yaml_reading(text, event)

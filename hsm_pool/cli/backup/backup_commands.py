@@ -370,6 +370,12 @@ def restore(
 @as_administrator
 def restore_key(name: str, location: str, request_id: str, common: CommonOptions) -> None:
     """Restore one key from a full backup. The key must not exist in the pool."""
+    if not {"secrets", "certificates"}.isdisjoint(name.split("/")[-2::-2]):  # the collections in the name
+        raise click.UsageError(
+            "NAME must be a key, because a full backup cannot return one secret or certificate. Restore the "
+            "object's own backup file with mhsm secret restore or mhsm certificate restore, or the whole "
+            "backup with mhsm backup restore."
+        )
     with common.connect() as pool, progress_bars(as_json=common.as_json) as progress:
         source = backups.locate(location)
         response = backups.search_and_restore(

@@ -121,6 +121,32 @@ def test_a_file_of_another_shape_is_rejected(file_format: str, content: bytes, p
         parse(content, file_format)
 
 
+@pytest.mark.parametrize(
+    ("file_format", "text"),
+    [
+        ("json", '{"Db": {"Password": "hunter2"}}'),
+        ("json", '{"Db:Password": "hunter2"}'),
+        ("yaml", "Db:\n  Password: hunter2"),
+        ("yaml", "Db:Password: hunter2"),
+    ],
+)
+def test_a_dotnet_setting_is_rejected_with_the_form_that_works(file_format: str, text: str) -> None:
+    with pytest.raises(UnreadableFile, match=r"^line 1: ") as raised:
+        values(text, file_format)
+    assert "Section--Name" in raised.value.remedy
+    assert values('{"Db--Password": "hunter2"}', file_format) == {"Db--Password": "hunter2"}
+
+
+@pytest.mark.parametrize("space", ["\u00a0", "\u202f", "\u3000"])
+@pytest.mark.parametrize("text", ["A:%shunter2", "A:%shunter2\nB: 2", "A: 1\nB:%shunter2", "A:%sx: hunter2"])
+def test_a_no_break_space_after_a_colon_is_named(text: str, space: str) -> None:
+    with pytest.raises(UnreadableFile) as raised:
+        values(text % space, "yaml")
+    said = f"{raised.value} {raised.value.remedy}"
+    assert "no-break space" in said
+    assert "hunter2" not in said
+
+
 def test_the_number_of_entries_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(secret_files, "VAULT_OBJECTS_MAX", 2)
     with pytest.raises(UnreadableFile, match="line 3: a vault holds at most 2"):

@@ -178,6 +178,19 @@ def test_a_corrupt_backup_file_is_reported_as_an_error(
     assert {path.name: path.read_bytes() for path in directory.iterdir()} == {name: content}
 
 
+@pytest.mark.parametrize("name", ["vaults/v/secrets/s", "vaults/v/certificates/c/versions/1", "secrets/s"])
+def test_restore_key_names_the_commands_that_restore_a_secret(
+    servers: Servers, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], name: str
+) -> None:
+    servers.write_connection_file()
+    options = ["--from", "backup", "--data-dir", str(servers.directory)]
+    monkeypatch.setattr(sys, "argv", ["mhsm", "backup", "restore-key", name, *options])
+    with pytest.raises(SystemExit) as ended:
+        runner.main(mhsm)
+    assert ended.value.code == 2
+    assert "mhsm secret restore" in capsys.readouterr().err
+
+
 def writers(directory: Path) -> dict[str, tuple[tuple[str, ...], str]]:
     """Return the commands that write a file, with the method that each calls first."""
     data = directory / "data"

@@ -250,3 +250,9 @@ def test_an_integer_default_is_decimal_and_may_be_quoted(typed: str) -> None:
 def test_a_comma_that_ends_a_value_in_braces_is_rejected() -> None:
     with pytest.raises(PlanRefused, match=r"^line 6: .*contains a comma in quotes"):
         parse_plan(plan_with("{actor: a, action: Opens the safe, takes the bag, expected: c}"))
+
+
+@pytest.mark.parametrize("typed", ["2", '"2"', "'2'"])
+def test_an_integer_default_may_have_quotes(typed: str) -> None:
+    (parameter,) = parse_plan(EDITED.format_map(TYPED | {"default": typed}).encode()).parameters
+    assert parameter.default == "2"
