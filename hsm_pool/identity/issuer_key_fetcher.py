@@ -19,10 +19,9 @@ from hsm_pool import limits
 from hsm_pool.common import logs
 from hsm_pool.common.network import http_client
 from hsm_pool.identity.issuer_key_cache import KeyCache, KeySource, check_url
-from hsm_pool.partition.tokens.issuer_keys import KeysUnavailable, parse_key_set
+from hsm_pool.partition.tokens.issuer_keys import KeysUnavailable, error_in, parse_key_set
 
 _QUOTED_LENGTH_MAX = 200
-_NO_KEYS = "the key set has no RSA (2048 bits or more) or P-256 signing key"
 _HEADERS = {"User-Agent": "mhsm"}
 """Some web firewalls reject a request without one."""
 _log = structlog.get_logger()
@@ -60,16 +59,16 @@ def _update(source: KeySource, cache: KeyCache) -> None:
     has_keys = _has_keys(url, content)
     cache.store(content)  # even without a usable key: the issuer has withdrawn the previous ones
     if not has_keys:
-        raise FetchFailed(f"{url}: {_NO_KEYS}")
+        raise FetchFailed(f"{url}: {error_in(content)}")
 
 
 def error_of(url: str, ca_file: str) -> str:
-    """Fetch a key set as a partition does, and return why that fails, or ""."""
+    """Fetch a key set as a partition does, and return why it or one of its keys is unusable, or ""."""
     try:
-        has_keys = _has_keys(url, _get(url, ca_file, limits.TOKEN_KEYS_FETCH_SECONDS))
+        error = error_in(_get(url, ca_file, limits.TOKEN_KEYS_FETCH_SECONDS))
     except FetchFailed as failed:
         return str(failed)
-    return "" if has_keys else f"{url}: {_NO_KEYS}"
+    return error and f"{url}: {error}"
 
 
 def _has_keys(url: str, content: bytes) -> bool:

@@ -9,7 +9,6 @@ import re
 import uuid
 from typing import Final
 
-from joserfc.errors import JoseError
 from joserfc.jwk import RSAKey
 
 from hsm_pool import limits
@@ -18,16 +17,14 @@ from hsm_pool.cloud.graph import lists
 from hsm_pool.cloud.graph.lookups import not_found
 from hsm_pool.cloud.graph.objects import bad_request
 from hsm_pool.cloud.messages import ApiError, Request, Response
-from hsm_pool.cloud.tenant.credentials import RSA_BITS_MIN
 from hsm_pool.cloud.tenant.directory import Directory
 from hsm_pool.common.azure.placeholder_text import contains_placeholder
 from hsm_pool.common.json_fields import JsonFields
+from hsm_pool.common.keys import key_sets
 from hsm_pool.errors import InvalidField
-from security_domain.encoding import encode
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{2,119}")
 _VALUE_LENGTH_MAX: Final = 600
-_RSA_BITS_MAX: Final = 8192
 
 
 def application_credentials(
@@ -124,25 +121,16 @@ def checked_issuer(fields: JsonFields) -> str:
 
 def public_keys(key_set: JsonFields) -> list[Document]:
     """Return the keys of a JSON Web Key Set that can verify RS256 signatures."""
-    keys = []
-    for fields in key_set.objects("keys"):
-        if "d" in fields or "k" in fields:
-            raise InvalidField("keys must contain only public keys", field="keys")
-        operations = fields.strings("key_ops")
-        verifies = fields.string("use") in {"", "sig"} and (operations is None or "verify" in operations)
-        if fields.string("kty") != "RSA" or fields.string("alg") not in {"", "RS256"} or not verifies:
-            continue
-        key = {"kty": "RSA"} | {name: encode(fields.base64url(name)) for name in ("n", "e")}
-        try:
-            is_valid = RSA_BITS_MIN <= int.from_bytes(fields.base64url("n")).bit_length() <= _RSA_BITS_MAX
-            is_valid = is_valid and bool(RSAKey.import_key({**key}))
-        except (JoseError, ValueError):
-            is_valid = False
-        if not is_valid:
-            raise fields.field_error(
-                f"must be, together with e, a valid RSA key of {RSA_BITS_MIN} to {_RSA_BITS_MAX} bits", "n"
-            )
-        keys.append(key | {"kid": fields.bounded_string("kid", _VALUE_LENGTH_MAX)})
+    found = key_sets.read(key_set.value, by_id=False)  # a sign-in tries all keys of the issuer
+    if any("d" in entry or "k" in entry for entry in key_set.objects("keys")):
+        raise InvalidField("keys must contain only public keys", field="keys")
+    if found.errors:
+        raise found.errors[0]
+    keys: list[Document] = [
+        {"kty": "RSA", "n": each.key["n"], "e": each.key["e"], "kid": each.id}
+        for each in found.keys
+        if isinstance(each.key, RSAKey) and each.algorithm in {"", "RS256"}
+    ]
     if not 0 < len(keys) <= limits.FEDERATED_ISSUER_KEYS_MAX:
         message = f"keys must contain 1 to {limits.FEDERATED_ISSUER_KEYS_MAX} RSA keys for RS256 signatures"
         raise InvalidField(message, field="keys")

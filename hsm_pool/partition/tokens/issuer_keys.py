@@ -12,20 +12,17 @@ import json
 import threading
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
-from joserfc.errors import JoseError
 from joserfc.jwk import ECKey, RSAKey
 
 from hsm_pool import limits
 from hsm_pool.common.files import json_files
+from hsm_pool.common.keys import key_sets
 from hsm_pool.common.network import http_client
-from hsm_pool.errors import PartitionStarting, Unauthenticated
+from hsm_pool.errors import InvalidField, PartitionStarting, Unauthenticated
 from hsm_pool.partition.deadline import boot_time
-from security_domain.encoding import decode, decode_lenient, encode
 
 IssuerKey = RSAKey | ECKey
-_RSA_BITS_MIN = 2048
 
 
 class KeysUnavailable(Exception):
@@ -122,7 +119,7 @@ def parse_key_set(content: bytes) -> dict[str, IssuerKey]:
     Raises:
         KeysUnavailable: The key set is malformed or too large.
     """
-    return {entry["kid"]: key for entry in _entries(content) if _has_id(entry) and (key := _key(entry))}
+    return {each.id: each.key for each in _parse(content).keys}
 
 
 def public_key_set(content: bytes) -> bytes:
@@ -132,24 +129,17 @@ def public_key_set(content: bytes) -> bytes:
 
 
 def error_in(content: bytes) -> str:
-    """Return why a JWKS is invalid, has no usable key, or has a signing key that is skipped; or else ""."""
+    """Return why a JWKS is invalid, has no usable key, or has signing keys that are skipped; or else ""."""
     try:
-        entries = _entries(content)
+        key_set = _parse(content)
     except KeysUnavailable as error:
         return str(error)
-    for position, entry in enumerate(entries):
-        if entry.get("use") == "enc" or _key(entry | {"use": "sig"}) is None:
-            continue  # an issuer may publish keys for other purposes
-        if entry.get("use", "sig") != "sig":
-            return f'keys[{position}].use must be "sig" or "enc", or be omitted'
-        if not _has_id(entry):
-            return f"keys[{position}].kid must be a string"
-    if not parse_key_set(content):
-        return f"it has no RSA ({_RSA_BITS_MIN} bits or more) or P-256 signing key"
-    return ""
+    if not key_set.keys and not key_set.errors:
+        return f"it has no RSA ({key_sets.RSA_BITS_MIN} bits or more) or P-256 signing key"
+    return "; ".join(error.message for error in key_set.errors)
 
 
-def _entries(content: bytes) -> list[dict[str, Any]]:
+def _parse(content: bytes) -> key_sets.KeySet:
     if len(content) > limits.TOKEN_KEYS_BYTES_MAX:
         raise KeysUnavailable(f"it must not exceed {limits.TOKEN_KEYS_BYTES_MAX} bytes")
     try:
@@ -158,32 +148,10 @@ def _entries(content: bytes) -> list[dict[str, Any]]:
         raise KeysUnavailable(f"it must be a JSON key set (JWKS): {error}") from None
     except (ValueError, RecursionError):
         raise KeysUnavailable("it must be a JSON key set (JWKS)") from None
-    entries = document.get("keys") if isinstance(document, dict) else None
-    if not isinstance(entries, list) or not all(isinstance(entry, dict) for entry in entries):
-        raise KeysUnavailable('it must be a JSON object whose field "keys" is a list of keys')
-    if len(entries) > limits.TOKEN_KEYS_MAX:
-        raise KeysUnavailable(f"it must not have more than {limits.TOKEN_KEYS_MAX} keys")
-    return entries
-
-
-def _has_id(entry: dict[str, Any]) -> bool:
-    return isinstance(entry.get("kid"), str)
-
-
-def _key(entry: dict[str, Any]) -> IssuerKey | None:
-    if entry.get("use", "sig") != "sig":
-        return None
-    public: dict[str, Any] = {name: entry[name] for name in ("kty", "crv") if name in entry}
-    numbers = ("n", "e") if entry.get("kty") == "RSA" else ("x", "y")
     try:
-        public |= {name: encode(decode_lenient(entry[name])) for name in numbers}
-        if public.get("kty") == "RSA":
-            # Check the size first, because the library only warns about a short key.
-            if len(decode(public["n"]).lstrip(b"\0")) * 8 < _RSA_BITS_MIN:
-                return None
-            return RSAKey.import_key(public)
-        if (public.get("kty"), public.get("crv")) == ("EC", "P-256"):
-            return ECKey.import_key(public)
-    except (JoseError, ValueError, TypeError, KeyError, AttributeError):
-        return None
-    return None
+        key_set = key_sets.read(document, by_id=True)
+    except InvalidField as error:
+        raise KeysUnavailable(error.message) from None
+    if len(document["keys"]) > limits.TOKEN_KEYS_MAX:
+        raise KeysUnavailable(f"it must not have more than {limits.TOKEN_KEYS_MAX} keys")
+    return key_set

@@ -16,7 +16,7 @@ from hsm_pool import limits
 from hsm_pool.common.settings import TokenSettings
 from hsm_pool.errors import PartitionStarting, Unauthenticated
 from hsm_pool.identity.issuer_key_cache import KeyCache, KeySource, describe
-from hsm_pool.identity.issuer_key_fetcher import refresh
+from hsm_pool.identity.issuer_key_fetcher import error_of, refresh
 from hsm_pool.partition.tokens.issuer_keys import IssuerKeys
 from hsm_pool.partition.tokens.verification import TokenVerifier
 from tests.support.mock_issuer import DISCOVERY, HSM, KEYS, OID, MockIssuer, Response, mock_issuer
@@ -137,6 +137,12 @@ def test_discovery_leads_only_to_https(issuer: MockIssuer, source: KeySource, ca
         refresh(source, cache)
         assert "jwks_uri must be an https URL" in cache.status(source)["error"]
     assert not cache.keys_file.exists()
+
+
+def test_a_damaged_key_at_a_loopback_url_is_named(issuer: MockIssuer) -> None:
+    key = issuer.key.as_dict(private=False)
+    issuer.responses[KEYS] = json.dumps({"keys": [key, key | {"kty": "rsa"}]}).encode()
+    assert "keys[1].kty" in error_of(issuer.url + KEYS, str(issuer.ca_file))
 
 
 def test_withdrawing_all_keys_takes_effect(issuer: MockIssuer, source: KeySource, cache: KeyCache) -> None:

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
+from joserfc.jwk import ECKey
 
 from hsm_pool.common import settings
 from hsm_pool.data_directory import node_settings
-from hsm_pool.identity.issuer_key_cache import KeySource, stored_source
+from hsm_pool.identity import loopback_key_sets
+from hsm_pool.identity.issuer_key_cache import KeyCache, KeySource, stored_source
 from hsm_pool.node.provisioning.layout import ExternalIssuer, NewPool, provision
 from hsm_pool.node.provisioning.machines import Machines
 from hsm_pool.node.provisioning.stored_options import changed_files
@@ -60,3 +63,15 @@ def test_a_stored_pool_switches_between_a_file_and_a_url(tmp_path: Path) -> None
 def test_invalid_descriptions_are_rejected(fields: dict[str, Any], message: str) -> None:
     with pytest.raises(ValueError, match=message):
         replace(REMOTE, **fields).settings("127.0.0.1:1")
+
+
+def test_the_status_names_a_damaged_key_of_the_issuer(tmp_path: Path) -> None:
+    provision(tmp_path / "pool", NEW)
+    assert loopback_key_sets.failures(tmp_path / "pool") == []
+    cache, key = KeyCache(tmp_path / "pool"), ECKey.generate_key("P-256").as_dict(private=False, kid="a")
+    cache.prepare(SOURCE)
+    cache.store(json.dumps({"keys": [key]}).encode())
+    assert loopback_key_sets.failures(tmp_path / "pool") == []
+    cache.store(json.dumps({"keys": [key, key | {"x": None}]}).encode())
+    (failure,) = loopback_key_sets.failures(tmp_path / "pool")
+    assert "keys[1].x" in failure

@@ -38,7 +38,7 @@ KEY_SETS = {
     "no key": (key_set(), "has no RSA"),
     "no ID": (key_set(JWK, JWK | {"kid": None}), "keys[1].kid"),
     "SIG": (key_set(JWK | {"use": "SIG"}), "keys[0].use"),
-    "number": (key_set(JWK | {"x": 1}), "has no RSA"),
+    "number": (key_set(JWK | {"x": 1}), "keys[0].x"),
     "empty": (b"", "is empty"),
 }
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 
 import pytest
+from cryptography.hazmat.primitives.asymmetric import rsa
 
 from hsm_pool import limits
 from hsm_pool.common.settings import AttestationAuthority
@@ -53,7 +54,8 @@ def test_a_malformed_key_set_is_not_read_as_an_empty_one():
 @pytest.mark.filterwarnings("ignore:Key size")
 @pytest.mark.parametrize(("bits", "size_bytes"), [(1024, 128), (1024, 256), (2048, 256), (2048, 257)])
 def test_leading_zeros_do_not_count_towards_the_size_of_a_signing_key(bits, size_bytes):
-    key = JWK | {"use": "sig", "n": integer(bits, size_bytes)}
+    modulus = rsa.generate_private_key(65_537, bits).public_key().public_numbers().n
+    key = JWK | {"use": "sig", "n": encode(modulus.to_bytes(size_bytes))}
     assert bool(parse_key_set(json.dumps({"keys": [key]}).encode())) == (bits == 2048)
 
 
