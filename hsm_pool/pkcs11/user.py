@@ -101,16 +101,22 @@ class User:
         The label of a private or secret key is normally its name. So a search for such a key reads only the
         key that CKA_LABEL names. It lists all keys if no key has that name, or if that key has a label tag,
         which signals that other keys may have the same label (see :meth:`_share_label`). A public key can
-        have any label, so every other search lists all keys.
+        have any label, so every other search lists all keys, if the client is allowed to.
         """
         label = key_templates.bytes_attribute(template, Attribute.LABEL)
-        is_named = template.get(Attribute.CLASS) in (ObjectClass.PRIVATE_KEY, ObjectClass.SECRET_KEY)
-        if is_named and (key := self._key_without_label_tag(label.decode(errors="replace"))):
-            yield key
-            return
-        for key in self.pool.list_keys(vault=self.vault):
-            if Attribute.LABEL not in template or label in labels_of(key):
-                yield key
+        named = self._key_without_label_tag(label.decode(errors="replace"))
+        if named:
+            yield named
+            if template.get(Attribute.CLASS) in (ObjectClass.PRIVATE_KEY, ObjectClass.SECRET_KEY):
+                return
+        try:
+            for key in self.pool.list_keys(vault=self.vault):
+                is_new = not named or key.name != named.name
+                if is_new and (Attribute.LABEL not in template or label in labels_of(key)):
+                    yield key
+        except PermissionDenied:
+            if not named:  # otherwise the client's role is limited to this key
+                raise
 
     def _key_without_label_tag(self, name: str) -> keys_pb2.Key | None:
         if _NAME.fullmatch(name):
