@@ -7,8 +7,6 @@ import re
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 
-import isodate  # type: ignore[import-untyped]
-
 from hsm_pool.cloud.templates.budget import Budget
 from hsm_pool.cloud.templates.signatures import ArgumentError, Function
 
@@ -39,6 +37,12 @@ _OTHER_INPUTS = (
     "%a, %d %b %Y %H:%M:%S GMT",
 )
 _SPECIFIER = re.compile(r"""\.?F+|d+|f+|g+|h+|H+|m+|M+|s+|t+|y+|z+|[K%]|\\.|'[^']*'?|"[^"]*"?""")
+_DURATION = re.compile(
+    r"(-?)P(?=.)(?:(\d{1,9})Y)?(?:(\d{1,9})M)?(?:(\d{1,9})D)?"
+    r"(?:T(?=.)(?:(\d{1,12})H)?(?:(\d{1,12})M)?(?:(\d{1,12}(?:\.\d{1,12})?)S)?)?",
+    re.ASCII,
+)
+"""Azure accepts less than ISO 8601 does: no weeks, no plus sign, and a fraction only in seconds."""
 _OUT_OF_RANGE = "the date must be between the years 1 and 9999"
 
 
@@ -102,15 +106,17 @@ def _specifier(time: datetime, specifier: str, utc: str) -> str:
 
 
 def _duration(budget: Budget, value: str) -> timedelta:
-    """As in Azure, a year has 365 days, a month has 30, and weeks are not allowed."""
+    """As in Azure, a year has 365 days and a month has 30."""
     budget.spend(5)
-    if len(value) < 100 and "W" not in value:  # no duration is longer
-        with contextlib.suppress(ValueError):
-            parsed = isodate.parse_duration(value, as_timedelta_if_possible=False)
-            years, months = divmod(parsed.years * 12 + parsed.months, 12)  # Decimals round toward zero
-            change: timedelta = parsed.tdelta + timedelta(days=float(years * 365 + months * 30))
-            return change
-    raise ArgumentError("argument 2 must be an ISO 8601 duration without weeks, such as P1DT12H")
+    if not (match := _DURATION.fullmatch(value)):
+        raise ArgumentError(
+            "argument 2 must be an ISO 8601 duration such as P1DT12H, without weeks, "
+            "in which only the seconds have a fraction"
+        )
+    years, months, days, hours, minutes, seconds = map(float, match.groups("0")[1:])
+    days += (years + months // 12) * 365 + months % 12 * 30
+    change = timedelta(days=days, hours=hours, minutes=minutes, seconds=seconds)
+    return -change if match[1] else change
 
 
 def _add(budget: Budget, base: str, duration: str, pattern: str | None = None) -> str:

@@ -69,9 +69,14 @@ def test_the_caller_supplies_the_time_and_guids() -> None:
         ("union(json('{a: 1}'), json('{a: []}'))", "function 'union': fields of the types array and int"),
         ("take('a', 4294967296)", "function 'take': a count or index must fit in 32 bits"),
         ("json('{')", "function 'json': invalid JSON in line 1"),
-        ("dateTimeAdd('2020-01-31', 'P1W')", "function 'dateTimeAdd': argument 2 must be an ISO 8601"),
-        ("dateTimeAdd('2020-01-31', '1 day')", "function 'dateTimeAdd': argument 2 must be an ISO 8601"),
-        (f"dateTimeAdd('2020-01-31', 'P{'9' * 40}Y')", "function 'dateTimeAdd': the date must be between"),
+        *(
+            (f"dateTimeAdd('2020-01-31', '{duration}')", "function 'dateTimeAdd': argument 2 must be")
+            for duration in (
+                *("P1W", "1 day", "P1.5D", "PT1.5H", "P0.5Y", "PT1,5S", "+P1D", "P", "PT", "P1DT"),
+                *("P0001-02-03T04:05:06", "P\u0661D"),
+            )
+        ),
+        (f"dateTimeAdd('2020-01-31', 'P{'9' * 9}Y')", "function 'dateTimeAdd': the date must be between"),
         ("createObject().a", "property 'a' does not exist"),
         ("array(1)[-1]", "the index is out of bounds"),
         ("array(lambda('a', 1))", "function 'array': argument 1 must be of type any, got lambda"),
