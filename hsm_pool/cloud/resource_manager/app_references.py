@@ -44,6 +44,8 @@ class _Problem:
     cause: str
     is_certain: bool = True
     """Whether the reference would fail on Azure too."""
+    is_assumed: bool = False
+    """Whether the vault is assumed to exist on Azure."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,6 +111,8 @@ class AppReferences:
                 action = f"{identities.TYPE}/assign/action"
                 call.permissions.require(action, ResourceId.parse(text), "LinkedAuthorizationFailed")
                 users[text] = identity.get("properties") if identity.get("type") == identities.TYPE else None
+            elif entry is not None:
+                users[text] = {}  # the write rejects it, unless it is assumed to exist
         block = {"userAssignedIdentities": users}
         kinds = field_at(body, "identity", "type") or field_at(retained, "identity", "type")
         if "systemassigned" in str(kinds).lower():
@@ -139,6 +143,8 @@ class _Probe:
             return _Problem("it contains a placeholder", is_certain=False)
         if reference.identity.lower() == "system-environment":
             return _Problem("it uses the identity of the app's environment", is_certain=False)
+        if app.has_assumed_identity(reference.identity):
+            return _Problem("the pool does not have its identity", is_certain=False)
         try:
             host, path = app_settings.address(reference.text)
             key = app.reader(reference.identity), host, path, is_private
@@ -168,7 +174,8 @@ class _Probe:
         code = field_at(response.value, "error", "innererror", "code") or response.error_code
         vault = self._vaults.get(host.partition(".")[0])
         if vault is None and self._call.permissions.caller.is_owner:
-            return _Problem("the vault does not exist")
+            # A URL names no resource group, so another team may have deployed the vault.
+            return _Problem("the pool does not have the vault", is_certain=False, is_assumed=True)
         if code in {"ForbiddenByFirewall", "ForbiddenByConnection"}:
             return _network_problem(vault, is_private)
         cause = _CAUSES.get(code, "").format(reader.display_name)
@@ -193,6 +200,10 @@ def _network_problem(vault: Document | None, is_private: bool) -> _Problem:
 
 
 def _report(call: ArmCall, app: App, problems: list[tuple[Reference, _Problem]]) -> None:
+    if assumed := [
+        f"{reference.label}: {problem.cause}" for reference, problem in problems if problem.is_assumed
+    ]:
+        call.report(compat_rules.ASSUMED_RESOURCE, f"wrote the app {app.name}, with {'; '.join(assumed)}")
     causes = [f"{reference.label}: {problem.cause}" for reference, problem in problems if problem.is_certain]
     if causes and app.is_container_app:
         message = "Field 'configuration.secrets' is invalid: Unable to get value using Managed identity."

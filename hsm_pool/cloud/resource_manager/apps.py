@@ -78,6 +78,11 @@ class App:
         ids = (_text(entry, "principalId") for entry in assigned.values())
         return list(filter(None, map(Directory(self._documents).by_object_id, ids)))
 
+    def has_assumed_identity(self, identity: str) -> bool:
+        """Return whether the app has a user-assigned identity that the pool only assumes to exist."""
+        assigned = field_at(self._resource, "identity", "userAssignedIdentities") or {}
+        return any(ids == {} and key_of(text) == key_of(identity) for text, ids in assigned.items())
+
     def reader(self, identity: str) -> Principal:
         """Return the principal that a reference names, or raise ValueError with the cause."""
         subject = "the secret's identity" if self.is_container_app else "keyVaultReferenceIdentity"

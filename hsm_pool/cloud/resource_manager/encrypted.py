@@ -175,8 +175,8 @@ def principal_of(resource: Document, user_assigned_id: str = "") -> str:
     if not user_assigned_id:
         return str(block.get("principalId", ""))
     attached = block.get("userAssignedIdentities", {})
-    found = (ids["principalId"] for text, ids in attached.items() if text.lower() == user_assigned_id.lower())
-    return str(next(found, ""))
+    found = (ids for text, ids in attached.items() if text.lower() == user_assigned_id.lower())
+    return str(field_at(next(found, None), "principalId") or "")  # an assumed identity has no ids
 
 
 def _restricts(properties: JsonFields, name: str, harmless: Collection[str]) -> bool:

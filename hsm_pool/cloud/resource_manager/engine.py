@@ -50,9 +50,11 @@ class Engine:
         documents: DocumentStore,
         first_pool: FirstPool,
         compat: Compatibility,
+        has_group: Callable[[ResourceId], bool],
         sync_policy: Callable[[], None] = lambda: None,
     ) -> None:
         self.compat = compat
+        self.has_group = has_group
         self._sync_policy = sync_policy
         self._locks = Locks(documents)
         self._policy_enforcer = enforcement.PolicyEnforcer(documents)

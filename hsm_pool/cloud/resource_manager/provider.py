@@ -19,7 +19,7 @@ from hsm_pool.cloud.messages import ApiError, Request, Response
 from hsm_pool.cloud.resource_manager.authorization import Permissions
 from hsm_pool.cloud.resource_manager.compat import Compatibility
 from hsm_pool.cloud.resource_manager.first_pool import API_VERSION
-from hsm_pool.common.azure import azure_hosts, request_schema
+from hsm_pool.common.azure import azure_hosts, compat_rules, request_schema
 from hsm_pool.common.azure.compat_rules import CompatRule
 from hsm_pool.common.azure.resource_ids import ResourceId
 from hsm_pool.common.json_fields import JsonFields
@@ -39,6 +39,8 @@ class ArmCall:
     engine: Dispatcher
     in_deployment: bool = False
     """Whether a deployment sends the request for its caller."""
+    warn: Callable[[str, ResourceId, str], None] = lambda _code, _target, _message: None
+    """Adds a warning to that deployment."""
 
     @property
     def subscription(self) -> ResourceId:
@@ -56,6 +58,18 @@ class ArmCall:
     def report(self, rule: CompatRule, message: str, error: ApiError | None = None) -> None:
         """Record a finding, and raise ``error`` if the rule is enforced. See :meth:`Compatibility.report`."""
         self.engine.compat.report(self.request, rule, message, error)
+
+    def assume_exists(self, missing: ResourceId) -> bool:
+        """Return whether Azure may have a resource that the pool lacks, and if so, report the assumption.
+
+        The pool knows what a resource group contains only if it has that group. This sends no request.
+        """
+        if not missing.group or self.engine.has_group(missing):
+            return False
+        cause = f"the pool does not have the resource group {missing.group}"
+        self.report(compat_rules.ASSUMED_RESOURCE, f"referred to {missing.type}/{missing.name}, but {cause}")
+        self.warn("ResourceAssumed", missing, f"It is assumed to exist and has no effect, because {cause}.")
+        return True
 
     def to(
         self,
@@ -151,6 +165,8 @@ class Dispatcher(Protocol):
     """What a provider may ask of the engine."""
 
     compat: Compatibility
+    has_group: Callable[[ResourceId], bool]
+    """Returns whether the resource group in an id was created here. It sends no request."""
 
     def dispatch(self, call: ArmCall) -> Response:
         """Run a request with all checks, as if its caller had sent it.

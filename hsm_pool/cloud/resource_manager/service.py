@@ -58,9 +58,10 @@ def resource_manager(
     blocks, written = IdentityBlocks(tenant_id, documents), written or WrittenTypes()
     references = AppReferences(documents, principals, first_pool)
     deployments = Deployments(tenant_id, documents, first_pool, guard, references)
+    groups = Groups(store, documents, hsms, deployments.history.stop_in)
     providers: list[Provider] = [
         Subscription(tenant_id, documents),
-        Groups(store, documents, hsms, deployments.history.stop_in),
+        groups,
         deployments,
         # Earlier releases had no identities, and let a Managed HSM name any.
         WithIdentity(blocks, hsms, hsm_documents.TYPE, allow_missing=True),
@@ -85,4 +86,4 @@ def resource_manager(
     def other_type(target: ResourceId) -> ResourceType:
         return diagnostics.add_to(references.add_to(recorded.type_of(target)), target)
 
-    return Engine(providers, other_type, documents, first_pool, compat, sync_policy)
+    return Engine(providers, other_type, documents, first_pool, compat, groups.was_created, sync_policy)

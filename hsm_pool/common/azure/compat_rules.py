@@ -189,10 +189,11 @@ PRIVATE_IP_RULES: Final = CompatRule(
 )
 PROTECTION_FALSE: Final = CompatRule(
     "protection-false",
-    "Azure returns 400 if a vault's enablePurgeProtection is false, even for a new vault, or if an existing "
-    "vault's enableSoftDelete is false.",
+    "Azure returns 400 if a vault's enablePurgeProtection is false, even for a new vault, or if its "
+    "enableSoftDelete changes from true to false.",
     "Omit the property, or send null.",
-    f"{_MANAGEMENT_API}; issue 18106 of azure-rest-api-specs; issue 13247 of azure-cli.",
+    f"{_MANAGEMENT_API}; issue 18106 of azure-rest-api-specs; issue 13247 and the recorded tests of "
+    "azure-cli.",
 )
 VAULT_REQUIRED_FIELDS: Final = CompatRule(
     "vault-required-fields",
@@ -521,10 +522,19 @@ DIAGNOSTIC_DESTINATION: Final = CompatRule(
     "diagnostic-destination",
     "Azure rejects a diagnostic setting if a destination is not a resource ID, if its storage account is "
     "missing, Premium or in another region, or if the caller may not list the account's keys.",
-    "Use the destination's resource ID. A storage account must be a Standard account in the resource's "
-    "region, on which the caller has listKeys/action.",
+    "Use the destination's resource ID. A storage account must be deployed first, and must be a Standard "
+    "account in the resource's region, on which the caller has listKeys/action.",
     "Azure Monitor documentation. Azure's responses have not been checked.",
     service=RESOURCE_MANAGER,
+)
+ASSUMED_RESOURCE: Final = CompatRule(
+    "assumed-resource",
+    "Azure accepts a reference to a resource that another team has deployed. The pool cannot tell "
+    "whether such a resource exists, so it assumes that it does. The reference has no effect.",
+    "Check the name. If your test depends on the resource, deploy it to the pool first.",
+    "The simulator's own assumption; see mhsm help resource-types.",
+    service=RESOURCE_MANAGER,
+    notice=True,
 )
 RETIRING_API_VERSION: Final = CompatRule(
     "retiring-api-version",

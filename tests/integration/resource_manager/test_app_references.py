@@ -89,7 +89,7 @@ def test_a_web_app_deploys_with_a_warning_for_each_failing_reference(shop, monke
     causes = {
         f"{shop.url}x": "the secret does not exist",
         f"{shop.url}-off": "the secret is disabled",
-        shop.url.replace(shop.name, "absent"): "the vault does not exist",
+        shop.url.replace(shop.name, "absent"): "the pool does not have the vault",
         "db": "the reference must have",
     }
     warnings = shop.deploy(shop.web(shop.url, *causes), shop.role(dependsOn=["web"]))
@@ -112,6 +112,13 @@ def test_a_container_app_is_a_finding_and_fails_in_strict_mode(shop):
     assert shop.cloud.call("PATCH", path, {"properties": body["properties"]}).result()
     missing = shop.worker(keyVaultUrl=f"{shop.url}x")["properties"]
     assert shop.cloud.code("PATCH", path, {"properties": missing}) == CODE
+
+
+def test_a_container_app_may_name_a_vault_that_the_pool_does_not_have(shop):
+    shop.cloud.enforce(RULE)
+    (warning,) = shop.deploy(shop.worker(keyVaultUrl=shop.url.replace(shop.name, "central")))
+    assert "could not be checked" in warning
+    assert (shop.cloud.findings, shop.cloud.findings.notices[-1][0]) == ([], "assumed-resource")
 
 
 def test_a_new_system_assigned_identity_cannot_have_access(shop):

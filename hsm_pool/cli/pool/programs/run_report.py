@@ -32,6 +32,7 @@ from hsm_pool.client.connection import Connection, NoClient, NoConnection
 from hsm_pool.cloud.routing import routes
 from hsm_pool.common import timestamps
 from hsm_pool.common.azure.compat_rules import (
+    ASSUMED_RESOURCE,
     EXCLUDED_REGION,
     LOST_CHANGES,
     PLACEHOLDER,
@@ -55,6 +56,7 @@ _PAUSED: Final = "T"
 """The state of a process after SIGSTOP."""
 _SHOWN_NOTICES: Final = (
     PLACEHOLDER.name,
+    ASSUMED_RESOURCE.name,
     EXCLUDED_REGION.name,
     LOST_CHANGES.name,
     REGION_LAG.name,

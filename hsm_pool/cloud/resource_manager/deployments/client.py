@@ -54,7 +54,7 @@ class Client:
     ) -> None:
         self.run = run
         self.warnings = Diagnostics()
-        self._call = replace(call.to(call.id), in_deployment=True)
+        self._call = replace(call.to(call.id), in_deployment=True, warn=self.warnings.add)
         self._references = references
         self._first_pool = first_pool
         self._guard = guard
@@ -87,6 +87,11 @@ class Client:
         """Return a resource group, which a template may read without a role."""
         group: Document | None = _as_json(self._call.engine.find(self._call.to(target)))
         return group
+
+    def assume_exists(self, missing: ResourceId) -> bool:
+        """Return whether a missing resource is in a group that does not exist here, and if so, warn."""
+        group = ResourceId(missing.pairs[:2])
+        return missing.root is not None and not self.find(group) and self._call.assume_exists(missing)
 
     def check_write(self, target: ResourceId) -> None:
         """Raise ApiError if the engine would reject a PUT before it calls the type's handler."""

@@ -146,7 +146,7 @@ class View:
         Raises:
             ApiError: Its parent is missing too.
         """
-        if self._skipped_origins(target):
+        if self._skipped_origins(target) or self._client.assume_exists(target):
             return True
         is_child = target.parent.root is not None and target.type.lower() != subnets.TYPE.lower()
         if not is_child or _is_complete(target) or not self._client.is_recorded(target):

@@ -46,9 +46,9 @@ class ClusterIdentities:
         """Return the cluster type with the checks and the cleanup that :meth:`assign` depends on."""
         return replace(kind.wrap_writes(self._write), release=self._release)
 
-    def assign(self, target: ResourceId, cluster: Document, stored: Document | None) -> Document:
+    def assign(self, call: ArmCall, cluster: Document, stored: Document | None) -> Document:
         """Create and delete identities to match a cluster, and return it with them. Needs a transaction."""
-        properties = copy.deepcopy(cluster["properties"])
+        target, properties = call.id, copy.deepcopy(cluster["properties"])
         location = location_name(str((stored or cluster).get("location", DEFAULT_LOCATION)))
         name = field_at(stored, *_NODE_GROUP) or field_at(cluster, *_NODE_GROUP)
         group = _group_id(target, name or f"MC_{target.group}_{target.name}_{location}")
@@ -62,13 +62,15 @@ class ClusterIdentities:
             elif identity.key not in before:
                 raise ApiError(409, "Conflict", f"The identity '{identity}' already exists.")
             created.append(identity)
-            return self._profile(identity)
+            return self._profile(call, identity)
 
         # A cluster with a service principal uses that for its nodes.
         if field_at(cluster, "identity", "type") not in (None, "None"):
             chosen = _kubelet_id(cluster) or _kubelet_id(stored)
             is_custom = chosen and chosen.key not in before
-            kubelet = self._profile(chosen) if chosen and is_custom else create(f"{target.name}-agentpool")
+            kubelet = (
+                self._profile(call, chosen) if chosen and is_custom else create(f"{target.name}-agentpool")
+            )
             properties[spelling(properties, "identityProfile")] = {"kubeletidentity": kubelet}
         for section, name in _ADD_ONS:
             if isinstance(add_on := field_at(properties, section, name), dict):
@@ -106,9 +108,11 @@ class ClusterIdentities:
         }
         self.documents.put(target.key, identities.TYPE, identity, identities.aliases(identity))
 
-    def _profile(self, target: ResourceId) -> Document:
-        identity = self.documents.get(target.key)
-        if identity is None or target.type.lower() != identities.TYPE.lower():
+    def _profile(self, call: ArmCall, target: ResourceId) -> Document:
+        identity, is_identity = self.documents.get(target.key), target.type.lower() == identities.TYPE.lower()
+        if identity is None and is_identity and call.assume_exists(target):
+            return {"resourceId": str(target)}
+        if identity is None or not is_identity:
             raise ApiError(400, "InvalidParameter", f"The user-assigned identity '{target}' was not found.")
         ids = identity["properties"]
         return {"resourceId": str(target), "clientId": ids["clientId"], "objectId": ids["principalId"]}

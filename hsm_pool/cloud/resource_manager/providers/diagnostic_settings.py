@@ -171,8 +171,12 @@ class DiagnosticSettings:
             report(f"without {_LIST_KEYS}", 403, "LinkedAuthorizationFailed")
             return ""
         account = self._documents.get(target.key)
-        if account is None or target.type.lower() != storage_accounts.TYPE.lower():
-            report("which does not exist")
+        if target.type.lower() != storage_accounts.TYPE.lower():
+            report("which is another type of resource")
+            return ""
+        if account is None:
+            if not call.assume_exists(target):
+                report("which does not exist")
             return ""
         regions = {location_name(item.get("location") or DEFAULT_LOCATION) for item in (account, parent)}
         if len(regions - {DEFAULT_LOCATION}) > 1:
@@ -258,7 +262,8 @@ def _sends_audit(setting: Document) -> bool:
 
 def _audit_destinations(setting: Document) -> set[str]:
     ids = (field_at(setting, "properties", name) for name in (_STORAGE, "workspaceId"))
-    return {str(text).lower() for text in ids if text and _sends_audit(setting)}
+    # Secure values are all stored as the same mask, although they may differ.
+    return {str(text).lower() for text in ids if text and text != REDACTED and _sends_audit(setting)}
 
 
 def _recorded_fields(setting: Document) -> list[str]:

@@ -59,6 +59,10 @@ class Groups:
             ),
         ]
 
+    def was_created(self, target: ResourceId) -> bool:
+        """Return whether the group of a resource was created through this API."""
+        return target.group.lower() in self._store.read().groups
+
     def _group(self, call: ArmCall) -> Group | None:
         name = call.id.name
         group = self._store.read().groups.get(name.lower())

@@ -90,14 +90,14 @@ class IdentityBlocks:
                 self._documents.delete(system_identity_id(call.id).key)
             if "identity" in fields:
                 before = JsonFields(stored if stored and is_patch else {}).nested("identity")
-                body["identity"] = self._apply(call.id, requested, before, allow_missing)
+                body["identity"] = self._apply(call, requested, before, allow_missing)
             elif not is_patch:
                 self._documents.delete(system_identity_id(call.id).key)
             request = replace(call.request, body=json.dumps(body).encode())
             return self._current_response(handle(replace(call, request=request)))
 
     def _apply(
-        self, resource: ResourceId, requested: JsonFields, before: JsonFields, allow_missing: bool
+        self, call: ArmCall, requested: JsonFields, before: JsonFields, allow_missing: bool
     ) -> Document:
         """Create or delete the system-assigned identity, and return the complete ``identity`` field."""
         name = requested.string("type") or before.string("type") or "None"
@@ -115,20 +115,22 @@ class IdentityBlocks:
             if ResourceId.parse(text).key not in changed_keys
         }
         users |= {
-            str(user): self._ids_of(user, allow_missing) for user in changes if changes[user] is not None
+            str(user): self._ids_of(call, user, allow_missing)
+            for user in changes
+            if changes[user] is not None
         }
         if bool(users) != (_USER in kinds):
             raise requested.field_error(f"must have entries if and only if the type includes {_USER}", _USERS)
         block: Document = {"type": ", ".join(kinds) or "None", **({_USERS: users} if users else {})}
         if _SYSTEM in kinds:
-            return block | self._save_system(resource, [ids.get("clientId") for ids in users.values()])
-        self._documents.delete(system_identity_id(resource).key)
+            return block | self._save_system(call.id, [ids.get("clientId") for ids in users.values()])
+        self._documents.delete(system_identity_id(call.id).key)
         return block
 
-    def _ids_of(self, identity: ResourceId, allow_missing: bool) -> Document:
+    def _ids_of(self, call: ArmCall, identity: ResourceId, allow_missing: bool) -> Document:
         if stored := self._documents.get(identity.key):
             return {name: stored["properties"][name] for name in ("principalId", "clientId")}
-        if allow_missing:
+        if call.assume_exists(identity) or allow_missing:
             return {}
         message = f"The user-assigned identity '{identity}' was not found."
         raise ApiError(400, "FailedIdentityOperation", message)

@@ -51,6 +51,8 @@ class VaultTarget:
             raise link.field_error('must be ["vault"] for a key vault', "groupIds")
         read = self._first_pool.forward(call.to(target).request)
         if read.error_code == "ResourceNotFound":
+            if call.assume_exists(target):
+                return False
             raise ApiError(400, "InvalidPrivateLinkServiceId", f"The vault '{target}' was not found.")
         stored_id = ResourceId.parse(read.result()["id"]) if read.is_success else target
         call.permissions.require(f"{target.type}/{APPROVAL}/action", stored_id, "LinkedAuthorizationFailed")
@@ -96,6 +98,8 @@ class HsmTarget:
             problem = f"the caller lacks {action}"
             error = call.permissions.denial(action, target, "LinkedAuthorizationFailed")
         elif call.engine.find(call.to(target)) is None:
+            if call.assume_exists(target):
+                return False
             problem = "the Managed HSM does not exist"
             error = ApiError(400, "InvalidPrivateLinkServiceId", f"The resource '{target}' was not found.")
         else:

@@ -226,10 +226,10 @@ class ManagedHsms:
                 message = f"The name '{name}' is already in use in the resource group '{existing.group}'."
                 raise ApiError(409, "Conflict", message)
             operation = _UPDATE
-            if existing:
-                hsm = documents.apply_update(existing, body, merge=mode == "recover")
-            elif mode == "recover":
-                hsm = self._recover_hsm(resources, call, body)
+            if mode == "recover":
+                hsm = _with_recovery_fields(existing or self._recover_hsm(resources, call), body)
+            elif existing:
+                hsm = documents.apply_update(existing, body, merge=False)
             else:
                 hsm = self._new_hsm(resources, call, body)
                 operation = _CREATE
@@ -255,28 +255,12 @@ class ManagedHsms:
             del resources.hsms[purged]
         return hsm
 
-    def _recover_hsm(self, resources: Resources, call: ArmCall, body: JsonFields) -> ManagedHsm:
+    def _recover_hsm(self, resources: Resources, call: ArmCall) -> ManagedHsm:
         hsm = self._require_deleted(resources, call.id.name)
         if hsm.wanted(self._now()) == "purged":
             raise ApiError(409, "Conflict", f"The Managed HSM '{hsm.name}' is being purged.")
         self._check_quota(resources)
-        recovered = replace(hsm, deleted_at=0, group=_group_name(resources, call))
-        if "identity" in body:
-            recovered = replace(recovered, written={**hsm.written, "identity": body.nested("identity").value})
-        # Clients send defaults for the fields that were fixed at creation. Azure ignores them.
-        properties = body.nested("properties")
-        if properties.flag("enablePurgeProtection") and not hsm.purge_protection:
-            raise properties.field_error(
-                "cannot be turned on while recovering a deleted Managed HSM", "enablePurgeProtection"
-            )
-        rules = {
-            name: properties.value[name]
-            for name in ("networkAcls", "publicNetworkAccess")
-            if name in properties
-        }
-        restricted = documents.apply_update(recovered, JsonFields({"properties": rules}), merge=True)
-        # Clients send open default rules, which must not replace the rules of the deleted Managed HSM.
-        return recovered if allowed_networks(properties) is None else restricted
+        return replace(hsm, deleted_at=0, group=_group_name(resources, call))
 
     def _patch(self, call: ArmCall) -> Response:
         body = call.body(documents.SCHEMA)
@@ -460,6 +444,24 @@ class ManagedHsms:
         if is_polled and not call.in_deployment:  # a deployment polls the resource itself
             return _accepted(call, hsm, f".{operation}")
         return self._response(call, hsm)
+
+
+def _with_recovery_fields(hsm: ManagedHsm, body: JsonFields) -> ManagedHsm:
+    """Apply the body of a request to recover a Managed HSM, which may be the repetition of an earlier one."""
+    if "identity" in body:
+        hsm = replace(hsm, written={**hsm.written, "identity": body.nested("identity").value})
+    # Clients send defaults for the fields that were fixed at creation. Azure ignores them.
+    properties = body.nested("properties")
+    if properties.flag("enablePurgeProtection") and not hsm.purge_protection:
+        raise properties.field_error(
+            "cannot be turned on while recovering a deleted Managed HSM", "enablePurgeProtection"
+        )
+    rules = {
+        name: properties.value[name] for name in ("networkAcls", "publicNetworkAccess") if name in properties
+    }
+    restricted = documents.apply_update(hsm, JsonFields({"properties": rules}), merge=True)
+    # Clients send open default rules, which must not replace the rules of the deleted Managed HSM.
+    return hsm if allowed_networks(properties) is None else restricted
 
 
 def _report_mistakes(call: ArmCall, body: JsonFields) -> None:

@@ -173,7 +173,7 @@ class RecordedTypes:
         elif name == _ASSOCIATION_TYPE:
             _require_learning_mode(call.request.json())
         resource = {**body.value, "properties": properties}
-        return self._clusters.assign(call.id, resource, stored) if name == CLUSTER_TYPE else resource
+        return self._clusters.assign(call, resource, stored) if name == CLUSTER_TYPE else resource
 
     def _render(self, stored: Document) -> Document:
         name = stored["type"].lower()

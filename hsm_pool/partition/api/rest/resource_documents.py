@@ -30,6 +30,7 @@ SUBSCRIPTION: Final = "/subscriptions/<subscription>"
 GROUP: Final = f"{SUBSCRIPTION}/resourceGroups/<group>"
 VAULT: Final = f"{GROUP}/providers/{TYPE}/<name>"
 TENANT_PROTECTION: Final = "enableCrossTenantAccessProtection"
+SOFT_DELETE: Final = "enableSoftDelete"
 _ROLES_BY_DEFAULT_SINCE: Final = "2026-02-01"
 _KINDS: Final = ("keys", "secrets", "certificates", "storage")
 _PERMISSIONS: Final = frozenset({*vault_access.PERMISSIONS, *vault_access.STORAGE_PERMISSIONS})
@@ -130,6 +131,8 @@ def resource(request: RestCall, body: JsonFields, existing: VaultRecord | None, 
     more = ("enabledForDiskEncryption", "enabledForTemplateDeployment", TENANT_PROTECTION)
     if existing and has_tenant_protection(existing):
         properties = JsonFields({**properties.value, TENANT_PROTECTION: True})  # it cannot be disabled
+    settings = {name: properties.value.get(name) for name in (*names, *more)}
+    settings[SOFT_DELETE] = _soft_delete_after(properties, existing)
     retained = ("subscription", "group", "name", *private_link.FIELDS)
     return json.dumps(
         {
@@ -142,11 +145,26 @@ def resource(request: RestCall, body: JsonFields, existing: VaultRecord | None, 
                 time=timestamp(now_ms),
                 creates=existing is None or bool(existing.deleted),
             ),
-            "properties": {
-                name: value for name in (*names, *more) if (value := properties.value.get(name)) is not None
-            },
+            "properties": {name: value for name, value in settings.items() if value is not None},
         }
     )
+
+
+def _soft_delete_after(properties: JsonFields, existing: VaultRecord | None) -> bool | None:
+    """The setting is true by default, keeps its value if it is omitted, and cannot return to false."""
+    before, given = soft_delete(existing) if existing else None, properties.value.get(SOFT_DELETE)
+    if given is None:
+        return before if existing else True
+    return before or str(given).lower() != "false"
+
+
+def soft_delete(vault: VaultRecord) -> bool | None:
+    """Return the ``enableSoftDelete`` that was written, although the pool soft-deletes in every vault.
+
+    It is None if another API created the vault, or if release 2.0 or earlier wrote it last.
+    """
+    written: bool | None = _stored(vault).get("properties", {}).get(SOFT_DELETE)
+    return written
 
 
 def patched(before: Mapping[str, Any], body: JsonFields) -> JsonFields:
@@ -234,7 +252,7 @@ def document(request: RestCall, vault: VaultRecord, pool_tenant_id: str) -> dict
             **_connections(request, vault),
             "accessPolicies": [_policy(policy, tenant) for policy in vault.policies],
             "enableRbacAuthorization": vault.role_based,
-            "enableSoftDelete": True,
+            SOFT_DELETE: soft_delete(vault) is not False,
             "softDeleteRetentionInDays": vault.recoverable_days,
             **({"enablePurgeProtection": True} if vault.purge_protection else {}),
             "vaultUri": vault_uri(request, vault.name),

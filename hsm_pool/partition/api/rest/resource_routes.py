@@ -161,7 +161,10 @@ class ResourceRoutes:
 
         def decide(stored: VaultRecord | None) -> NewVault | VaultChange | Recovery:
             if properties.string("createMode").lower() == "recover":
-                vault_restrictions.check_recovery(properties, _require(request, stored, deleted=True))
+                vault = _require(request, stored, deleted=stored is None or stored.deleted)
+                vault_restrictions.check_recovery(properties, vault)
+                if not vault.deleted:  # templates use this mode to keep an existing vault's access policies
+                    return VaultChange()
                 return Recovery(remove_roles=self._compatibility.enforces(compat_rules.RECOVERED_ROLES))
             self._check_policy(request, stored, properties)
             change = _replacement(request, body, stored, self._compatibility.now_ms())

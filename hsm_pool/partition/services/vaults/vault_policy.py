@@ -58,9 +58,10 @@ class VaultPolicy:
 def _properties(vault: VaultRecord) -> Mapping[str, Any]:
     """Return the Resource Manager properties that denying rules read."""
     stored = json.loads(vault.resource or "{}")
-    access = stored.get("properties", {}).get("publicNetworkAccess") if vault.addresses == () else "Enabled"
+    written = stored.get("properties", {})
+    access = written.get("publicNetworkAccess") if vault.addresses == () else "Enabled"
     return {
-        "enableSoftDelete": True,
+        "enableSoftDelete": written.get("enableSoftDelete", True),
         "enablePurgeProtection": vault.purge_protection,
         "enableRbacAuthorization": vault.role_based,
         "publicNetworkAccess": access,

@@ -47,7 +47,8 @@ def check_vault(request: RestCall, compatibility: Compatibility) -> Iterator[Vio
         stored = None
     yield from _cross_tenant_protection(properties, stored, compatibility.tenant_id)
     yield from _ip_rules(properties)
-    for name in ("enablePurgeProtection", *(["enableSoftDelete"] if stored else [])):
+    has_soft_delete = stored and documents.soft_delete(stored)
+    for name in ("enablePurgeProtection", *([documents.SOFT_DELETE] if has_soft_delete else [])):
         if properties.value.get(name) is False:
             text = f'The property "{name}" cannot be set to false.'
             yield Violation(
