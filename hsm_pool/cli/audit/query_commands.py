@@ -8,12 +8,12 @@ from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import asdict, replace
 from datetime import datetime
-from heapq import merge
+from itertools import chain
 from pathlib import Path
 
 import click
 
-from hsm_pool.cli.audit import stopped_logs
+from hsm_pool.cli.audit import stopped_logs, time_order
 from hsm_pool.cli.audit.exported_logs import ExportedLogs
 from hsm_pool.cli.audit.gaps import Gaps
 from hsm_pool.cli.audit.log_access import (
@@ -120,7 +120,7 @@ def _newest_request(pool: Pool, index: int, count: int) -> audit_pb2.QueryRecord
     "--limit",
     type=click.IntRange(1, _QUERY_RECORDS_MAX),
     metavar="N",
-    help="Show only the first N matching records.",
+    help="Show only the earliest N matching records.",
 )
 @click.option(
     "--format",
@@ -174,8 +174,12 @@ def query(
             stack.enter_context(with_hint_to_stop(common))
             connection = pool.connection
             pool_id = connection.pool_id
-            logs = _served_entries(pool, gaps, wanted)
-        entries = merge(*logs, key=lambda entry: entry.record.time)
+            # One more record shows whether more match. Azure's schema omits some, so it may need them all.
+            needed = (limit or _QUERY_RECORDS_MAX) + 1 if schema == "mhsm" else None
+            logs = _served_entries(pool, gaps, wanted, needed)
+        entries = time_order.in_time_order(
+            chain(*logs), lambda count: echo(f"mhsm: read {count:,} records", err=True)
+        )
         if schema == "azure":
             from hsm_pool.cli.audit.azure_format import azure_lines  # only this schema needs the cloud
 
@@ -198,14 +202,16 @@ def query(
         echo("mhsm: no record matches the filters", err=True)
 
 
-def _served_entries(pool: Pool, gaps: Gaps, wanted: Filter) -> list[Iterator[Entry]]:
+def _served_entries(pool: Pool, gaps: Gaps, wanted: Filter, needed: int | None) -> list[Iterator[Entry]]:
     fields = asdict(wanted) | {"identity": full_identity(wanted.identity, pool.connection.pool_id)}
     fields["from_time"] = wanted.from_time or audit_calls.view_start(pool.connection)
     outages = Outages(gaps.wanted)
 
     def read_log(index: int) -> Iterator[Entry]:
         with gaps.skip_if_unavailable(outages, index):
-            yield from read_entries(pool, index, audit_pb2.QueryRecordsRequest(**fields), gaps.report_damage)
+            request = audit_pb2.QueryRecordsRequest(**fields)
+            entries = read_entries(pool, index, request, gaps.report_damage)
+            yield from time_order.narrowing(entries, request, needed) if needed else entries
 
     return list(map(read_log, outages.available))
 
