@@ -21,6 +21,8 @@ class Entry(NamedTuple):
     """A failure is a violation that the test found. An error means that the test is inconclusive."""
     message: str = ""
     details: str = ""
+    seconds: float = 0.0
+    """Some parsers need a duration for every case, so one that was not timed has 0."""
 
 
 def render(mode: str, entries: Iterable[Entry]) -> bytes:
@@ -28,9 +30,12 @@ def render(mode: str, entries: Iterable[Entry]) -> bytes:
     root = Element("testsuites")
     suite = SubElement(root, "testsuite", name=name)
     problems: Counter[str | None] = Counter()
+    seconds = 0.0
     for entry in entries:
         problems[entry.problem] += 1
+        seconds += entry.seconds
         case = SubElement(suite, "testcase", classname=name, name=_printable(entry.name))
+        case.set("time", f"{entry.seconds:.3f}")
         if entry.problem:
             SubElement(case, entry.problem, message=_printable(entry.message)).text = _printable(
                 entry.details
@@ -43,6 +48,8 @@ def render(mode: str, entries: Iterable[Entry]) -> bytes:
         errors=str(problems["error"]),
         skipped=str(problems["skipped"]),
     )
+    for element in (root, suite):
+        element.set("time", f"{seconds:.3f}")
     indent(root)
     content: bytes = tostring(root, encoding="utf-8", xml_declaration=True)
     return content + b"\n"

@@ -37,10 +37,13 @@ def _test_case(result: Result) -> junit.Entry:
     details = "\n".join(
         [result.counted, *result.reasons, f"to reproduce: {result.plan.command(result.pool)}"]
     )
+    seconds = result.observations.now()
     if result.verdict is Verdict.VALID:
-        return junit.Entry(name, details=details)
+        return junit.Entry(name, details=details, seconds=seconds)
     message = "; ".join(reason.partition("\n")[0] for reason in result.reasons)
-    return junit.Entry(name, "failure" if result.verdict is Verdict.INVALID else "error", message, details)
+    return junit.Entry(
+        name, "failure" if result.verdict is Verdict.INVALID else "error", message, details, seconds
+    )
 
 
 def _fault_document(fault: FaultRecord) -> dict[str, Any]:

@@ -37,7 +37,8 @@ def _test_cases(result: Table[Any]) -> Iterator[junit.Entry]:
             )
     gaps = list(result.gaps())
     details = "\n".join([*gaps, *(f"skipped: {reason}" for reason in result.skip_reasons())])
-    yield junit.Entry("the test is complete", "error" if gaps else None, "; ".join(gaps), details)
+    seconds = result.as_document().get("program_seconds", 0.0)
+    yield junit.Entry("the test is complete", "error" if gaps else None, "; ".join(gaps), details, seconds)
 
 
 def page(result: Table[Any]) -> str:

@@ -345,8 +345,10 @@ def test_equal_warnings_are_printed_once_and_all_are_counted():
 @pytest.mark.parametrize("skip", [None, Skip.LIMIT])
 def test_the_junit_report_agrees_with_the_verdict_whatever_the_program_prints(tmp_path, outcome, skip):
     result = result_of(outcome, skip, text="<a>\x1b[31m\x00red\udcff ]]>")
+    result.run_seconds = [1.25, 0.5]
     assert "junit.xml" in report.write(result, tmp_path)
     (suite,) = ET.parse(tmp_path / "junit.xml").getroot()  # noqa: S314
+    assert float(suite.get("time")) == sum(float(case.get("time")) for case in suite) == 1.75
     failures = suite.findall("testcase[@name='429 at SecretGet kv/a']/failure")
     assert len(failures) == int(suite.get("failures")) == (result.verdict is Verdict.INVALID)
     assert all(failure.text.startswith("<a>red ]]>\nto reproduce: mhsm chaos") for failure in failures)
