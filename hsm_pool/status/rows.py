@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Literal
 
 from hsm_pool.common.health.fault_cause import FaultCause
+from hsm_pool.partition.core.cluster.membership import INCARNATIONS_PER_ADMISSION
 from hsm_pool.status.rescues import Rescue
 
 State = Literal[
@@ -80,6 +81,13 @@ class PartitionStatus:
     @property
     def is_here(self) -> bool:
         return self.node_agent_hardening is not None
+
+    @property
+    def starts(self) -> int | None:
+        """How often the partition has started since it was created or replaced."""
+        if self.incarnation is None or self.incarnation < INCARNATIONS_PER_ADMISSION:
+            return self.incarnation
+        return self.incarnation % INCARNATIONS_PER_ADMISSION + 1  # a replacement begins at a multiple
 
     @property
     def responds(self) -> bool:

@@ -267,7 +267,7 @@ def table(rows: Sequence[PartitionStatus], console: Console) -> RenderableType:
 
 
 def _cell(row: PartitionStatus, field: str) -> str:
-    value = getattr(row, field)
+    value = getattr(row, "starts" if field == "incarnation" else field)
     if field == "state":
         return str(value).lower()
     if field == "process_ids":

@@ -114,7 +114,7 @@ def test_audit_records_and_status_cells_are_escaped(capsys: pytest.CaptureFixtur
     query_commands._show(entry, as_json=False)
     assert_escaped(capsys.readouterr().out)
     console = Console(width=2000)
-    row = {field: TEXT for _, field in status_command.COLUMNS} | {"process_ids": {}}
+    row = {field: TEXT for _, field in status_command.COLUMNS} | {"process_ids": {}, "incarnation": 1}
     console.print(status_command.table([PartitionStatus(**row)], console))
     assert_escaped(capsys.readouterr().out)
 

@@ -62,6 +62,15 @@ def shown(width: int) -> list[str]:
     return [line.rstrip() for line in output.getvalue().splitlines()]
 
 
+@pytest.mark.parametrize(("incarnation", "starts"), [(1, 1), (7, 7), (2**20, 1), (3 * 2**20 + 4, 5)])
+def test_starts_are_counted_from_the_last_replacement(incarnation: int, starts: int) -> None:
+    output = io.StringIO()
+    console = Console(file=output, width=200)
+    console.print(table([PartitionStatus(0, incarnation=incarnation)], console))
+    titles, cells = output.getvalue().splitlines()
+    assert cells[titles.index("starts") :].split()[0] == str(starts)
+
+
 def test_a_wide_terminal_shows_everything() -> None:
     lines = shown(200)
     assert len(lines) == 4
