@@ -219,19 +219,19 @@ DISKS = (
     Fault("failing-sync", "a store member's disk fails while it syncs", _failing_sync, _needs_strace),
     Fault(
         "lost-disk",
-        "a partition's disk is lost; an operator replaces it",
+        "a partition's disk is lost; its node is replaced",
         _lose_disk,
         needs_replaceable_partition,
     ),
     Fault(
         "flipped-octets",
-        "a store member's database is corrupted; an operator replaces it",
+        "a store member's database is corrupted; its node is replaced",
         _flip_store,
         needs_replaceable_partition,
     ),
     Fault(
         "damaged-log",
-        "a store member's log is deleted, emptied or cut; an operator replaces it",
+        "a store member's log is deleted, emptied or cut; its node is replaced",
         _damage_log,
         needs_replaceable_partition,
     ),
