@@ -77,9 +77,29 @@ def target(method: str) -> dict[str, Any]:
 # -- pages -------------------------------------------------------------------------------
 
 
+@pytest.fixture(scope="module")
+def paged(call) -> str:
+    """Return a vault in which every list has at least two items."""
+    call("CreateVault", name="paged", administrators=["client/application"])
+    for name in ("twice", "twice", "once", "deleted", "deleted2"):
+        call("CreateKey", vault="paged", key_id=f"k{name}", **EC)
+        call("SetSecret", name=f"vaults/paged/secrets/s{name}")
+        call("CreateCertificate", name=f"vaults/paged/certificates/c{name}", policy_json=SELF_SIGNED)
+        for kind in ("Key", "Secret", "Certificate") if name.startswith("deleted") else ():
+            call(f"Delete{kind}", name=f"vaults/paged/{kind.lower()}s/{kind[0].lower()}{name}")
+    return "paged"
+
+
 @pytest.mark.parametrize("method", [name for name in METHODS if "page_size" in fields_of(name)])
-def test_a_page_size_above_the_maximum_is_accepted(call, method):
-    call(method, **target(method), page_size=2**32 - 1)
+def test_every_list_lowers_a_page_size_above_the_maximum(call, paged, method, monkeypatch):
+    for limit in ("PAGE_SIZE_MAX", "AUDIT_PAGE_RECORDS_MAX"):
+        monkeypatch.setattr(limits, limit, 1)
+    kind = next((word for word in ("secret", "certificate") if word in method.lower()), "key")
+    chosen = {"name": f"vaults/{paged}/{kind}s/{kind[0]}twice", "vault": paged, "scope": "/"}
+    fields = {field: value for field, value in chosen.items() if field in fields_of(method)}
+    page = call(method, **fields, page_size=2**32 - 1)
+    (items,) = (value for value in page.values() if isinstance(value, list) and value)
+    assert (len(items), bool(page["next_page_token"])) == (1, True)
 
 
 def test_a_page_size_above_the_maximum_is_lowered(call, monkeypatch):
