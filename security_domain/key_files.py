@@ -61,7 +61,7 @@ def unvalidated_private_key(content: bytes, ask_passphrase: Callable[[], bytes] 
     if ask_passphrase is None:
         raise UnreadableFile(
             "the private key is encrypted: its passphrase is needed",
-            "openssl pkey -in FILE -out PLAIN.pem, or ssh-keygen -p -m PKCS8 for an OpenSSH key",
+            "openssl pkey -in FILE -out PLAIN.pem\nfor an OpenSSH key, use ssh-keygen -p -m PKCS8 -f FILE",
         )
     passphrase = ask_passphrase()
     try:

@@ -9,10 +9,12 @@ import ast
 import re
 import shlex
 from collections.abc import Iterator
+from itertools import pairwise
 
 import click
 import pytest
 
+from hsm_pool.cli.common.suggestions import COMMAND
 from hsm_pool.client.command_lines import for_pool, placeholders
 from tests.support.command_tree import command_names
 from tests.support.printed_commands import PROGRAMS, find, options_of, parse
@@ -130,7 +132,19 @@ def fault_of_line(line: str) -> str:
     return ""
 
 
+def fault_of_other_program(line: str) -> str:
+    """Find prose in a command of another program: each word must be an option, or the value of one."""
+    arguments = line.split()
+    values = [word for before, word in pairwise(arguments[1:]) if "-" not in (before[0], word[0])]
+    return "it continues as a sentence" if len(values) > line.startswith("apt-get") or "," in line else ""
+
+
 def faults(path: str, source: str) -> Iterator[str]:
+    if re.search(r"(openssl|apt-get|curl) ", source) and not path.startswith("hsm_pool/tools/demo/"):
+        for number, text in texts(ast.parse(source)):
+            for line in filter(COMMAND.match, text.split("\n")):
+                if not line.startswith("mhsm") and (fault := fault_of_other_program(line)):
+                    yield f"{path}:{number}: {line}: {fault}"
     if path not in _MAY_USE_SHLEX and re.search(r"""shlex\.(join|quote)|" "\.join\([(\[]"mhsm""", source):
         yield f"{path}: use command_lines.join or quote"
     if not re.search(r"mhsm(-fabric)? ", source):
@@ -175,6 +189,8 @@ def test_commands_in_messages_exist_and_are_not_built_by_hand() -> None:
         '" ".join(["mhsm", "key", "show", name])',
         '"mhsm up waits until it is ready"',
         '"mhsm backup check"',
+        '"openssl genpkey -algorithm RSA, then openssl pkey -pubout"',
+        '"a hint\\nopenssl pkey -in FILE or another tool"',
         '"mhsm key show ID"',
         '"a hint\\n" + command("mhsm key show {} --colour", name)',
         '"first, run mhsm backup verify"',

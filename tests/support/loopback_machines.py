@@ -132,9 +132,9 @@ class LoopbackMachines(OperatedMachines):
                     assert directory == "DIRECTORY_OF_MACHINE_0"
                     commands[command] = self.fabric(command)
                 elif command.startswith("mhsm security-domain init-recovery"):
-                    (self.home / "attempt.json").unlink(missing_ok=True)
+                    attempt = command.partition(" --output ")[2].split()[0]
                     self.run(command)
-                    self.use(share("attempt.json", 1), share("attempt.json", 2))
+                    self.use(share(attempt, 1), share(attempt, 2))
             return False
 
         until(is_repaired, 180, lambda: f"a repair: {self.status()} {commands}")

@@ -40,10 +40,9 @@ from hsm_pool.client.restore_tracker import RestoreTracker, is_cancelled, is_fin
 from hsm_pool.common import effects
 from hsm_pool.errors import (
     BackupRefused,
+    MHSMError,
     NotActivated,
-    PermissionDenied,
     RestoreState,
-    Unauthenticated,
     VersionUnreadable,
 )
 from hsm_pool.status import restores
@@ -75,17 +74,17 @@ def backup_group() -> None:
 
 
 @contextmanager
-def _removed_if_denied(directory: Path | None) -> Iterator[None]:
-    """If the pool denies a new backup, remove its marker from a local directory, and any new directories."""
+def _removed_if_rejected(directory: Path | None) -> Iterator[None]:
+    """If the pool rejects a new backup, remove its marker from a local directory, and any new directories."""
     if directory is None or os.path.lexists(directory / backups.STARTED):
         yield
         return
     created = [path for path in (directory, *directory.parents) if not os.path.lexists(path)]
     try:
         yield
-    except (PermissionDenied, Unauthenticated):
+    except MHSMError as error:
         with suppress(OSError):
-            if list(directory.iterdir()) == [directory / backups.STARTED]:
+            if error.definite and list(directory.iterdir()) == [directory / backups.STARTED]:
                 (directory / backups.STARTED).unlink()
                 for path in created:
                     path.rmdir()
@@ -106,7 +105,7 @@ def create(output: str, partition: int | None, common: CommonOptions) -> None:
     with common.connect() as pool, interruptible(), progress_bars(as_json=common.as_json) as progress:
         try:
             location = open_location(output)
-            with _removed_if_denied(local_path(output)):
+            with _removed_if_rejected(local_path(output)):
                 backup = backups.take(pool, location, progress, partition)
         except RestoreState as error:
             fail(error.message, "mhsm backup create --help")

@@ -53,13 +53,6 @@ def next_steps(default: str) -> str:
     return _finish(ceremony)
 
 
-def unlock_steps() -> str:
-    """Return the next steps for a locked pool. A second unlock cannot start while one is in progress."""
-    data_dir = current_data_dir()
-    ceremony = _find_ceremony(data_dir) if data_dir else None
-    return _finish(ceremony) if ceremony else "mhsm security-domain init-recovery --output attempt.json"
-
-
 def _finish(ceremony: security_domain_pb2.Ceremony) -> str:
     step = "submit-share" if ceremony.required else "upload"
     return f"a ceremony is in progress; finish it with {step}\nmhsm security-domain status"

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from hsm_pool.cli.common import suggestions
 from hsm_pool.cli.common.files import reject_stdout
 from hsm_pool.cli.common.input_files import read_token
 from hsm_pool.cli.common.output import report
@@ -32,7 +33,7 @@ if TYPE_CHECKING:
 Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 
 EXISTING_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
-NEW_FILE = click.Path(path_type=Path)
+NEW_FILE = suggestions.NEW_FILE
 """An output file. The command checks that it does not exist, with ``files.refuse_existing``."""
 
 

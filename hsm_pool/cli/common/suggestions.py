@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import itertools
+import os
 import re
 from pathlib import Path
 
@@ -32,6 +34,9 @@ from hsm_pool.errors import (
 
 COMMAND = re.compile(r"(?:mhsm|mhsm-fabric|openssl|apt-get) [a-z]|curl -")
 """Matches a line that is a runnable command. Any other line is a hint."""
+NEW_FILE = click.Path(path_type=Path)
+"""The type of an option that names an output file, which must not exist."""
+_PLAIN_NAME = re.compile(r"[a-z][a-z0-9.-]{0,99}")
 
 
 def current_data_dir() -> Path | None:
@@ -55,9 +60,29 @@ def print_next_steps(next_steps: str) -> None:
 
 
 def with_pool_options(next_steps: str) -> str:
-    """Add this command's --data-dir, --as and --vault to each suggested command that accepts them."""
+    """Make each suggested command use this command's pool, vault and principal, and write only new files."""
     lines = hint_lines(_escape_newlines_of_arguments(next_steps))
-    return "\n".join(map(_add_pool_options, lines))
+    renamed: dict[str, str] = {}
+    return "\n".join(_add_pool_options(_with_new_files(line, renamed)) for line in lines)
+
+
+def _with_new_files(line: str, renamed: dict[str, str]) -> str:
+    """Number each output file that exists already. ``renamed`` collects them for the lines that follow."""
+    context = click.get_current_context(silent=True)
+    if not context or not COMMAND.match(line):
+        return line
+    parts = line.split(" ")
+    for option, name in itertools.pairwise(parts):
+        if option.startswith("--") and _PLAIN_NAME.fullmatch(name) and os.path.lexists(name):
+            options = _options(_command_of(context, line)).values()
+            if any(option in each.opts and each.type is NEW_FILE for each in options):
+                stem, dot, suffix = name.partition(".")
+                numbered = (f"{stem}-{number}{dot}{suffix}" for number in itertools.count(2))
+                renamed[name] = next(itertools.filterfalse(os.path.lexists, numbered))
+    return " ".join(
+        renamed.get(part, part) if before.startswith("--") else part
+        for before, part in itertools.pairwise(["", *parts])
+    )
 
 
 def _escape_newlines_of_arguments(next_steps: str) -> str:
@@ -90,7 +115,7 @@ def command_line_with(template: str, *values: object) -> str:
                 parameter.secondary_opts[0] if parameter.secondary_opts and not value else option
             )
         else:
-            arguments += words(option + " {}", value)
+            arguments += words(option + " {}" if isinstance(parameter, click.Option) else "{}", value)
     return join([*arguments, *words(template, *values)])
 
 
@@ -104,23 +129,36 @@ def _add_pool_options(line: str) -> str:
         return context.params[name] if is_typed else None
 
     vault = context.params.get("vault") or given("vault")  # MHSM_VAULT can set it, and --vault '' clears it
-    if vault is not None and _accepts_option(context, line, "vault"):
+    if vault is not None and "vault" in _options(_command_of(context, line)):
         line = with_option(line, "--vault", vault)
     line = for_pool(line, given("data_dir"))
-    # A client that may use a key, for example, may lack the permission to run the commands of another group.
-    is_same_group = line.split()[1] in context.command_path.split()
-    if given("client") and is_same_group and _accepts_option(context, line, "client"):
-        line = with_option(line, "--as", given("client"))
+    credentials = {name: value for name in ("client", "token_file") if (value := given(name))}
+    if credentials and " --as " not in line and _is_for_same_principal(context, line):
+        accepted = _options(_command_of(context, line))
+        for name in filter(accepted.__contains__, credentials):
+            line = with_option(line, accepted[name].opts[0], credentials[name])
     return line
 
 
-def _accepts_option(context: click.Context, line: str, name: str) -> bool:
+def _is_for_same_principal(context: click.Context, line: str) -> bool:
+    """A step in another group that an administrator runs by default, such as granting a role, is not."""
+    if line.split()[1] in context.command_path.split():
+        return True
+    clients = (_options(each).get("client") for each in (context.command, _command_of(context, line)))
+    return all(client and client.default == "application" for client in clients)
+
+
+def _command_of(context: click.Context, line: str) -> click.Command | None:
     program, *arguments = line.split()
     found: click.Command | None = context.find_root().command if program == "mhsm" else None
     for word in arguments:
         if isinstance(found, click.Group):
             found = found.get_command(context, word)
-    return any(isinstance(each, click.Option) and each.name == name for each in getattr(found, "params", ()))
+    return found
+
+
+def _options(found: click.Command | None) -> dict[str | None, click.Option]:
+    return {each.name: each for each in getattr(found, "params", ()) if isinstance(each, click.Option)}
 
 
 def hints_for_error(error: MHSMError, named: str) -> str:

@@ -108,7 +108,8 @@ def attestation_token(
     if not isinstance(parsed, rsa.RSAPublicKey):
         fail(
             f"{public_key} is not an RSA public key",
-            "openssl genpkey -algorithm RSA, then openssl pkey -pubout",
+            "openssl genpkey -algorithm RSA -out PRIVATE.pem\n"
+            "openssl pkey -in PRIVATE.pem -pubout -out PUBLIC.pem",
         )
     numbers = parsed.public_numbers()
     key = {

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
 from typing import NamedTuple
 
 from hsm_pool.cli.common.suggestions import with_pool_options
 from hsm_pool.client.command_lines import Placeholder, for_pool, join
-from hsm_pool.client.connection import Connection
-from hsm_pool.status.findings import Step, effects_of, steps_of
-from hsm_pool.status.inspection import Report
+from hsm_pool.client.connection import Connection, load_connection
+from hsm_pool.status.findings import Code, Step, effects_of, steps_of
+from hsm_pool.status.inspection import Report, inspect_as_observer
 
 
 class _Line(NamedTuple):
@@ -33,6 +35,15 @@ def commands(connection: Connection, report: Report) -> list[str]:
 def next_steps(connection: Connection, report: Report) -> str:
     """Return the steps in the form that a Failure takes."""
     return "\n".join(line.text for line in _lines(connection, report))
+
+
+def status_steps(directory: Path, only: Code | None = None) -> str:
+    """Diagnose a running pool, and return the steps for all of its findings, or for one kind."""
+    connection = load_connection(directory)
+    report = inspect_as_observer(connection)
+    findings = [finding for finding in report.findings if only in {None, finding.code}]
+    steps = next_steps(connection, replace(report, findings=findings))
+    return f"a ceremony is in progress\n{steps}" if report.observed.ceremonies and steps else steps
 
 
 def _lines(connection: Connection, report: Report) -> Iterator[_Line]:

@@ -13,7 +13,7 @@ from asn1crypto import parser
 
 from hsm_pool import limits
 from hsm_pool.client import real_clock
-from hsm_pool.client.command_lines import command
+from hsm_pool.client.command_lines import command, quote
 from hsm_pool.client.connection import ClientIdentity, Connection, NoClient, NotAClientDirectory
 from hsm_pool.client.errors import PoolUnreachable
 from hsm_pool.common.network import keepalive
@@ -100,7 +100,7 @@ def credentials(connection: Connection, client: str) -> grpc.ChannelCredentials:
     if client not in connection.clients and not Path(identity.certificate_file).is_file():
         if connection.is_machine_directory:
             raise NotAClientDirectory
-        raise NoClient(f"the pool has no client {client}")
+        raise NoClient(f"the pool has no client {quote(client)}")
     certificate = Path(identity.certificate_file).read_bytes()
     reject_expired(certificate, client)
     return grpc.ssl_channel_credentials(

@@ -120,6 +120,8 @@ def test_hints(selected, make_api_pool, officers) -> None:
                 pasted.append(line)
 
     enter("key list")
+    enter("backup create --output new/backup")
+    assert not Path("new").exists(), "a backup that the pool rejects leaves nothing behind"
     pool.activate(officers, 2)
     for typed in _STEPS.strip().splitlines():
         enter(typed)

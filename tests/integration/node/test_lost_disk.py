@@ -139,7 +139,7 @@ def test_an_unlock_at_a_lost_disk_fails_and_names_another_partition(
         for part in ("partition", "store"):
             empty(pool.directory / "nodes" / "0" / part)
         mhsm("up", *of_pool, check=False)
-        advice = "mhsm security-domain init-recovery --partition 1 --output attempt.json"
+        advice = "mhsm security-domain init-recovery --partition 1 --output "
         until(lambda: advice in mhsm("status", *of_pool, check=False).stderr, 60, "the status names another")
         with Pool(pool.connection, "administrator") as client:
             assert client.choose_partition() == 1

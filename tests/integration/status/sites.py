@@ -52,9 +52,10 @@ class ThreeMachines(LoopbackMachines):
         self.await_states("SERVING")
 
     def unlock(self, command):
-        (self.home / "attempt.json").unlink(missing_ok=True)
+        attempt = re.search(r"output (\S+)", command)[1]
+        (self.home / attempt).unlink(missing_ok=True)
         self.use(command)
-        self.submit_shares("attempt.json", 2)
+        self.submit_shares(attempt, 2)
 
     def recover(self, command):
         """Run the status's command with real values. The new pool takes the old one's path."""

@@ -126,14 +126,15 @@ def test_keys_are_looked_up_in_the_selected_vault(
     assert f"next: mhsm key list{at} --data-dir {servers.directory}\n" in shown.stderr
 
 
-def test_an_unknown_client_is_reported(servers: Servers) -> None:
+@pytest.mark.parametrize(("given", "shown"), [("nobody", "nobody"), ("", "''"), (" ", "' '")])
+def test_an_unknown_client_is_reported(servers: Servers, given: str, shown: str) -> None:
     (servers.directory / "clients").mkdir(exist_ok=True)
     for name in ("somebody", "billing"):
         (servers.directory / "clients" / f"{name}.crt").touch()
-    ended = run(servers, "crypto", "random", "8", "--output", "-", "--as", "nobody")
+    ended = run(servers, "crypto", "random", "8", "--output", "-", "--as", given)
     assert ended.exit_code == 1
     assert ended.stderr.splitlines() == [
-        "mhsm: the pool has no client nobody",
+        f"mhsm: the pool has no client {shown}",
         "hint: the pool's clients are billing, somebody",
         f"next: mhsm client create NAME --data-dir {servers.directory}",
     ]

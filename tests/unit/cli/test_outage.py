@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import json
 import re
+from dataclasses import replace
 
 import pytest
 from click.testing import CliRunner
 
 from hsm_pool import __version__
+from hsm_pool.cli.common.suggestions import COMMAND
 from hsm_pool.cli.pool import status_command
+from hsm_pool.cli.pool.up.up_report import unlock_steps
 from hsm_pool.client import calls
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.health.fault_cause import FaultCause
@@ -17,6 +20,7 @@ from hsm_pool.common.health.member_health import MemberHealth
 from hsm_pool.partition.runtime.health_checks import HealthChecks
 from hsm_pool.status import firmware, inspection
 from hsm_pool.status.causes import cause_of
+from hsm_pool.status.diagnosis import diagnose
 from hsm_pool.status.rows import PartitionStatus
 from mhsm.pool.v1 import pool_pb2
 
@@ -151,3 +155,17 @@ def test_a_typed_cause_overrides_the_text(cause):
 @pytest.mark.parametrize("field", ["fault_cause", "state_cause"])
 def test_a_cause_of_newer_firmware_is_ignored(field):
     assert cause_of(reporting("QUARANTINED", **{field: 99})) == ""
+
+
+@pytest.mark.parametrize("is_machine", [False, True])
+def test_mhsm_up_suggests_an_unlock_only_if_none_is_in_progress(api_pool, monkeypatch, is_machine):
+    monkeypatch.setattr(Pool, "partition_status", lambda *_: LOCKED)
+    inspect = inspection.inspect
+
+    def inspected(pool, connection):
+        observed = replace(inspect(pool, connection).observed, sees_ceremonies=not is_machine)
+        return inspection.Report(observed, diagnose(observed), None)
+
+    monkeypatch.setattr(inspection, "inspect", inspected)
+    steps = [line.split()[2] for line in unlock_steps(api_pool.directory).splitlines() if COMMAND.match(line)]
+    assert steps == (["status", "init-recovery"] if is_machine else ["init-recovery"])

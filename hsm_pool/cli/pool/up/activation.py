@@ -13,6 +13,7 @@ from hsm_pool.cli.common.terminal import echo
 from hsm_pool.cli.pool.up import recover_from
 from hsm_pool.cli.pool.up.start_probes import state_name
 from hsm_pool.cli.pool.up.start_readiness import Started
+from hsm_pool.cli.pool.up.up_report import unlock_steps
 from hsm_pool.client.errors import PoolUnreachable
 from hsm_pool.client.pool import Pool
 from hsm_pool.data_directory import pool_files
@@ -39,9 +40,7 @@ def activate_or_unlock(
     if not is_new and "LOCKED" not in started.states:
         return started
     if not is_new and not development_officers.has_domain(directory):
-        fail(
-            "the pool is locked, and was not activated with --activate", inactive_pool.unlock_steps(), LOCKED
-        )
+        fail("the pool is locked, and was not activated with --activate", unlock_steps(directory), LOCKED)
     if is_new and pool_files.recovers_disk(directory):
         fail(recover_from.NEEDS_OFFICERS, inactive_pool.UPLOAD_FOR_DISK, LOCKED)
     if not as_json:
@@ -56,7 +55,7 @@ def activate_or_unlock(
         _cancel_unlock(directory)
         fail(
             "the pool is locked, and --activate cannot unlock it: the generated officers were replaced",
-            f"its current officers must unlock it\n{inactive_pool.unlock_steps()}",
+            f"its current officers must unlock it\n{unlock_steps(directory)}",
             LOCKED,
         )
     except MHSMError as error:

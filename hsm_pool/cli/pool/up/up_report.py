@@ -50,8 +50,6 @@ def report_started(
         f"{download_command(_OFFICERS, 2)}\n{inactive_pool.RECOVER}",
         "STOPPED": "the primary region is stopped\nmhsm region status",
     }.get(names[0], "mhsm status")
-    if names[0] == "LOCKED":
-        next_steps = inactive_pool.unlock_steps()
     awaits_recovery = names[0] == "PROVISIONED" and recovers_disk(directory)
     if awaits_recovery:
         next_steps = inactive_pool.UPLOAD_FOR_DISK
@@ -62,8 +60,10 @@ def report_started(
     one_of_three = len(here) < len(connection.partitions)
     if one_of_three:
         next_steps = _machine_hints("RECOVERY" if awaits_recovery else names[0], started.awaited_machines)
-        if started.member_waits_for and not started.awaited_machines:
-            next_steps = f"do not stop another machine until the failure tolerance is 1\n{next_steps}"
+    if names[0] == "LOCKED" and not started.awaited_machines:
+        next_steps = unlock_steps(directory)
+    if one_of_three and started.member_waits_for and not started.awaited_machines:
+        next_steps = f"do not stop another machine until the failure tolerance is 1\n{next_steps}"
     what = f"partition {here[0].index}" if one_of_three else "the pool"
     states = ", ".join(names).lower().replace("_", " ")
     gateway, cloud = connection.gateway, cloud_settings.load(directory)
@@ -154,12 +154,18 @@ def report_undone(why: str, next_steps: str, *, attached: bool) -> None:
         fail(why, next_steps, UNREACHABLE)
 
 
-def _quarantine_steps(directory: Path) -> str:
+def unlock_steps(directory: Path) -> str:
+    """Return the steps that the status gives for a locked pool, whose unlock may already be in progress."""
     from hsm_pool.cli.pool import advice  # both are slow to import, and rarely needed
-    from hsm_pool.status.inspection import inspect_as_observer
+    from hsm_pool.status.findings import Code
 
-    connection = load_connection(directory)
-    return advice.next_steps(connection, inspect_as_observer(connection))
+    return advice.status_steps(directory, Code.LOCKED) or "mhsm status"
+
+
+def _quarantine_steps(directory: Path) -> str:
+    from hsm_pool.cli.pool import advice  # slow to import, and rarely needed
+
+    return advice.status_steps(directory)
 
 
 def _machine_hints(state: str, awaited: Sequence[str]) -> str:
@@ -170,7 +176,6 @@ def _machine_hints(state: str, awaited: Sequence[str]) -> str:
     return {
         "PROVISIONED": f"activate the pool {with_operators}\nmhsm help machines",
         "RECOVERY": f"upload the security domain {with_operators}\nmhsm help recovery",
-        "LOCKED": f"unlock the pool {with_operators}\nmhsm help ceremonies",
     }.get(state, "mhsm status")
 
 
