@@ -166,7 +166,7 @@ class Dispatcher(Protocol):
 
     compat: Compatibility
     has_group: Callable[[ResourceId], bool]
-    """Returns whether the resource group in an id was created here. It sends no request."""
+    """Returns whether the group in an id exists, unless only a vault implies it. It sends no request."""
 
     def dispatch(self, call: ArmCall) -> Response:
         """Run a request with all checks, as if its caller had sent it.

@@ -86,4 +86,4 @@ def resource_manager(
     def other_type(target: ResourceId) -> ResourceType:
         return diagnostics.add_to(references.add_to(recorded.type_of(target)), target)
 
-    return Engine(providers, other_type, documents, first_pool, compat, groups.was_created, sync_policy)
+    return Engine(providers, other_type, documents, first_pool, compat, groups.has_group, sync_policy)

@@ -59,9 +59,9 @@ class Groups:
             ),
         ]
 
-    def was_created(self, target: ResourceId) -> bool:
-        """Return whether the group of a resource was created through this API."""
-        return target.group.lower() in self._store.read().groups
+    def has_group(self, target: ResourceId) -> bool:
+        """Return whether a resource's group exists, unless only a vault implies it."""
+        return target.group.lower() in {*self._store.read().groups, self._hsms.first_group.lower()}
 
     def _group(self, call: ArmCall) -> Group | None:
         name = call.id.name

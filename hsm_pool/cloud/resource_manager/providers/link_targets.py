@@ -51,7 +51,8 @@ class VaultTarget:
             raise link.field_error('must be ["vault"] for a key vault', "groupIds")
         read = self._first_pool.forward(call.to(target).request)
         if read.error_code == "ResourceNotFound":
-            if call.assume_exists(target):
+            group = call.engine.find(call.to(ResourceId(target.pairs[:2])))  # another vault may imply it
+            if not group and call.assume_exists(target):
                 return False
             raise ApiError(400, "InvalidPrivateLinkServiceId", f"The vault '{target}' was not found.")
         stored_id = ResourceId.parse(read.result()["id"]) if read.is_success else target

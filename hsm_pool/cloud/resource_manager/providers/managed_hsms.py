@@ -70,6 +70,7 @@ class ManagedHsms:
         self._read_routes = read_routes
         self._tenant_id = tenant_id
         self._first_pool = first_pool
+        self.first_group = first_pool.group
         self._now = now
         self._sleep = sleep
         self._updating = threading.Lock()
