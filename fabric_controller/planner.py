@@ -585,7 +585,12 @@ def has_rolled_back(view: PartitionView, goal: RollOut, work: Work) -> bool:
 def is_still_starting(view: PartitionView, work: Work) -> bool:
     """Return whether the work has restarted a partition, which has not finished its start since."""
     is_starting = not view.responding or view.state_name == State.STARTING
-    return is_starting and _restart_was_requested(view, work)
+    return is_starting and _is_restarting(view, work)
+
+
+def _is_restarting(view: PartitionView, work: Work) -> bool:
+    """Return whether the work has restarted a partition, and has not gone on to another one since."""
+    return _restart_was_requested(view, work) and work.attempts[-1].partition == view.index
 
 
 def _restart_was_requested(view: PartitionView, work: Work) -> bool:
@@ -654,11 +659,13 @@ def _wait_for_obstacle(snapshot: PoolSnapshot, target: PartitionView, work: Work
             f"partition {target.index} cannot be drained while {capacity_blocker(snapshot, target.index)}"
         )
         return _wait(reason, work, now_ms)
+    if not snapshot.serving_count and any(view.state_name == State.LOCKED for view in snapshot.partitions):
+        return _wait("the pool stayed locked", work, now_ms, "waiting for the pool to be unlocked")
     halted = f"partition {target.index} does not serve: {target.description}"
     if is_still_starting(target, work):
         seconds = STALL_TIMEOUT_MS // 1000
         halted = f"partition {target.index} has not started within {seconds} s of its restart"
-    if _restart_was_requested(target, work):
+    if _is_restarting(target, work):
         # The restart was intentional, so do not report a problem until the timeout.
         waits = f"waiting for partition {target.index} to serve again after its restart"
         return _wait(halted, work, now_ms, waits)

@@ -175,6 +175,23 @@ def test_a_rolling_restart_restarts_each_once_and_never_takes_a_second_out() -> 
     assert isinstance(controller.step(), Idle)
 
 
+@pytest.mark.parametrize(
+    ("states", "waiting", "halted"),
+    [
+        ((State.LOCKED,) * 3, "waiting for the pool to be unlocked", "the pool stayed locked"),
+        ((State.STARTING, State.SERVING, State.DRAINED), *["partition 0 does not serve: STARTING"] * 2),
+    ],
+)
+def test_a_finished_restart_is_not_blamed_for_a_later_outage(states, waiting, halted) -> None:
+    controller = roll_out(Pool())
+    while controller.step() != Act(Verb.RESTART, 2):
+        pass
+    statuses = {index: Status(state, state is State.SERVING, 1, 1, 3) for index, state in enumerate(states)}
+    picture, work = observe(initial_snapshot(range(3)), statuses)[0], replay(controller.entries, range(3))
+    assert plan(picture, work, controller.now_ms) == Wait(waiting)
+    assert plan(picture, work, controller.now_ms + STALL_TIMEOUT_MS + 1) == Halt(halted)
+
+
 FAULTS = st.lists(
     st.one_of(
         st.just(("",)),
