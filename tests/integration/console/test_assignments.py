@@ -55,7 +55,7 @@ def test_a_denial_names_the_scopes_that_lack_a_role(console, api_pool, administr
     page = newest_request(console, caller, "Denied")
     assert re.search(r"Owner subscription \S+ Lacks the permission", page)
     assert re.search(rf"Secrets User vault {other_name} \S+ Applies to another scope", page)
-    assert f"these scopes: vault {name}, its resource group, subscription, whole pool." in page
+    assert f" in vault {name}, vault {name}, its resource group, subscription, whole pool." in page
 
 
 def test_a_denial_by_the_hsms_firewall_suggests_no_role(console, api_pool):

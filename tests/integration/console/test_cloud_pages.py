@@ -121,7 +121,10 @@ def test_a_request_is_explained_by_a_custom_role_of_a_group(real, console, shop)
     assert Worker(real).call("GET", secret).status == 403
     denial = text_of(newest_request(console, object_id, "Denied"))
     assert "Owner resource group shop worker (managed identity) Lacks the permission" in denial
-    assert "scopes: vault shop-vault, resource group shop, subscription, whole pool." in denial
+    assert (
+        "secret db in vault shop-vault, vault shop-vault, resource group shop, subscription, whole pool."
+        in denial
+    )
     form = console.get("/actions/role/assign?" + urlencode({"vault": "shop-vault", "assignee": object_id}))
     assert inputs_of(form)["assignee"] == object_id
 

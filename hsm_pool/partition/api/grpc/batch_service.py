@@ -13,6 +13,7 @@ from typing import Any
 from hsm_pool import limits
 from hsm_pool.common.process.threads import WorkerPool
 from hsm_pool.errors import InvalidField, PayloadTooLarge
+from hsm_pool.partition.api.grpc import denied_targets
 from hsm_pool.partition.api.grpc.errors import error_status
 from hsm_pool.partition.api.grpc.injected_faults import check_delivery, resource_of
 from hsm_pool.partition.api.grpc.key_service import KeyService
@@ -67,6 +68,7 @@ class BatchService:
 
         deadline = Deadline(batch.deadline.at, is_caller_waiting=batch.deadline.is_caller_waiting)
         incoming = IncomingRequest(batch.identity, method, batch.record.address, deadline)
+        incoming.record_target = partial(denied_targets.record_target, method, lambda: request)
         observed = self._observer.begin(method, tuple)
         try:
             response, fault = self._pipeline.execute(incoming, handler)

@@ -22,6 +22,7 @@ import grpc
 
 from hsm_pool import limits
 from hsm_pool.errors import InvalidField, MHSMError, Overloaded, PayloadTooLarge, RequestLost
+from hsm_pool.partition.api.grpc import denied_targets
 from hsm_pool.partition.api.grpc.call_watch import CallWatch
 from hsm_pool.partition.api.grpc.crypto_service import CryptoService
 from hsm_pool.partition.api.grpc.errors import error_status, final_status
@@ -179,6 +180,8 @@ class CallStreams:
                 run = partial(_reject, error)
             for (method, request, seconds), observed in zip(calls, observations, strict=True):
                 incoming = IncomingRequest(caller, method.name, address, Deadline(now + seconds, inline=True))
+                parsed = partial(parse_request, request, method.parse)
+                incoming.record_target = partial(denied_targets.record_target, method.name, parsed)
                 try:
                     handler = partial(run, method, request)
                     result = self._pipeline.execute(incoming, handler, audit_batch=audit_batch)

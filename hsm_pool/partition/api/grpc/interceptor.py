@@ -62,11 +62,11 @@ class _UnaryCall:
     def read(self) -> None:
         self.data = self.reader.read(self.principal, self.messages, self.context)
 
-    def record_target(self, call: Call) -> None:
-        denied_targets.record_target(call, self.data, self.parse)
+    def parsed(self) -> Any:
+        return parse_request(self.data, self.parse)
 
     def run(self, call: Call) -> Any:
-        request = parse_request(self.data, self.parse)
+        request = self.parsed()
         if self.faults and fault_exemption.METADATA not in self.context.invocation_metadata():
             call.record.has_no_deadline = _call_deadline(self.context).remaining() > _ENDLESS_SECONDS
             self.faults.inject(call, partial(resource_of, request))
@@ -165,6 +165,7 @@ class PipelineInterceptor(grpc.ServerInterceptor):
                 unary = _UnaryCall(
                     self._reader, self._responses, principal, messages, context, handle, parse, self._faults
                 )
+                request.record_target = partial(denied_targets.record_target, method, unary.parsed)
                 response = self._pipeline.execute(request, unary.run, body=unary)
                 if unary.fault:
                     check_delivery(unary.fault)

@@ -19,16 +19,19 @@ import orjson
 from hsm_pool.common import fault_exemption
 from hsm_pool.common.network.router import NoSuchMethod, NoSuchPath, Router
 from hsm_pool.errors import AuditUnavailable, MHSMError, Overloaded, Unauthenticated
+from hsm_pool.partition.api import failed_targets
 from hsm_pool.partition.api.http.messages import RESET_CONNECTION, HttpRequest, HttpResponse, error_body
 from hsm_pool.partition.api.rest import errors, management_actions, vault_errors
 from hsm_pool.partition.api.rest.audit_fields import http_fields
 from hsm_pool.partition.api.rest.call import OWN_ROUTES, RestCall, Route
 from hsm_pool.partition.api.rest.compat.violations import strict_response
 from hsm_pool.partition.api.rest.hsm_firewall import HsmFirewall
+from hsm_pool.partition.api.rest.resource_documents import AUTHORIZATION
 from hsm_pool.partition.api.rest.role_routes import scope_error
 from hsm_pool.partition.api.rest.vault_errors import THROTTLED
 from hsm_pool.partition.api.rest.vault_hosts import vault_of
 from hsm_pool.partition.audit.record import Operation
+from hsm_pool.partition.core.access import resource_scopes
 from hsm_pool.partition.deadline import Deadline, WouldBlock
 from hsm_pool.partition.observability.calls import HTTP, CallObserver
 from hsm_pool.partition.services.pipeline.bearer_tokens import BearerAuthenticator
@@ -131,6 +134,8 @@ class RestDispatcher:
                 incoming.management = management_actions.of(request, route.path)
             if self._firewall:
                 incoming.firewall_denial = self._firewall.denial(request, caller)
+            target = partial(_target_of, request, incoming, names)
+            incoming.record_target = partial(failed_targets.record_target, method, target)
             response = self._pipeline.execute(
                 incoming, run, audit_batch=self._audit_batch if inline else None
             )
@@ -231,8 +236,22 @@ def _json_response(
 
 def _resource_of(request: HttpRequest, vault: str, names: Mapping[str, str]) -> str:
     """Return the path of the object that a request targets, so that injected faults can be matched to it."""
-    path = f"{request.parts[0].lower().removeprefix('deleted')}/{names.get('name', '')}"
+    parts = [part.lower() for part in request.parts[:2]]
+    collection = "issuers" if parts == ["certificates", "issuers"] else parts[0].removeprefix("deleted")
+    path = f"{collection}/{names.get('name', '')}"
     return f"vaults/{vault}/{path}" if vault else path
+
+
+def _target_of(request: HttpRequest, incoming: IncomingRequest, names: Mapping[str, str]) -> str:
+    """Return the path by which the audit record of a failed request names its target."""
+    management = incoming.management
+    if incoming.method.endswith(failed_targets.ASSIGNMENT_CHANGES):
+        if management:
+            return str(management.resource)
+        return "/".join(["", *request.parts]).partition(AUTHORIZATION)[0] or "/"
+    if management:
+        return f"vaults/{resource_scopes.vault_in(management.resource)}"
+    return _resource_of(request, incoming.vault, names)
 
 
 def _fault_response(record: Operation | None) -> HttpResponse | None:

@@ -33,7 +33,6 @@ from hsm_pool.errors import (
     AccessError,
     AuditUnavailable,
     MHSMError,
-    PermissionDenied,
     RequestError,
 )
 from hsm_pool.partition.audit.log import AuditLog
@@ -71,6 +70,8 @@ class IncomingRequest:
     http: HttpFields = NOT_HTTP
     firewall_denial: AccessError | None = None
     """The error for a caller that the Managed HSM's network rules do not admit."""
+    record_target: Callable[[Operation], None] | None = None
+    """Adds what the request names to its audit record. It is called only if the request fails."""
 
 
 class UnreadBody(Protocol):
@@ -87,9 +88,6 @@ class UnreadBody(Protocol):
 
         The call does not count against the concurrency limit yet, so a slow client delays no other call.
         """
-
-    def record_target(self, call: Call) -> None:
-        """Add what the request names to the audit record of a call that the role check has denied."""
 
 
 class MessageExecutor(Protocol):
@@ -167,6 +165,8 @@ class RequestPipeline:
         except Exception as error:
             if request.deadline.inline and isinstance(error, WouldBlock):
                 raise
+            if request.record_target:
+                request.record_target(record)
             if isinstance(error, AccessError) and (run_ids := run_tags.parse(request.http.user_agent)):
                 record.details = {**(record.details or {}), "runs": run_ids}
             raise self._fail(error, request.method, record) from None
@@ -258,13 +258,8 @@ class RequestPipeline:
             call.deadline = admitted
             if body is not None:
                 body.check_capacity()  # the caller's other calls may have completed while this one waited
-            try:
-                if rule.actions:
-                    self._check_roles(call)
-            except PermissionDenied:
-                if body is not None:
-                    body.record_target(call)
-                raise
+            if rule.actions:
+                self._check_roles(call)
             if call.identity.is_provisional:
                 self._check_provisional(call)
             call.deadline = _operation_deadline(rule, deadline, admitted)

@@ -89,7 +89,7 @@ class FaultInjector:
         began = boot_time()
         replica = serving.replica
         reset_id = faults.stored(replica.snapshot.state).reset_id
-        target = object_id(vault, collection, name)
+        target = object_id(vault, collection, name) if operation in fault_targets.OBJECT_OPERATIONS else None
 
         def was_reset() -> bool:
             return faults.stored(replica.snapshot.state).reset_id != reset_id
