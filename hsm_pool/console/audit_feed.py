@@ -27,6 +27,7 @@ WINDOWS: Final = (100, 2_000, 20_000)
 
 If too few records in one window match the filter, the next larger window is searched.
 """
+DENIED: Final = "PERMISSION_DENIED"
 _DAMAGED_SHOWN: Final = 5
 _VIEWS_MAX: Final = 8
 _VERIFY_SECONDS: Final = 1800.0
@@ -69,8 +70,8 @@ class Filter:
         are successful routine operations and, without a filter for the caller, the lookups of the tools.
         """
         if self.result == "Denied":
-            return record.code == "PERMISSION_DENIED"
-        if self.operation or record.code == "PERMISSION_DENIED":
+            return record.code == DENIED
+        if self.operation or record.code == DENIED:
             return True
         if not record.succeeded:
             return not own_reads.includes(record)

@@ -12,10 +12,20 @@ import click
 
 from hsm_pool.cli.common.input_files import read_token
 from hsm_pool.client import command_lines
-from hsm_pool.client.connection import Connection, load_running
+from hsm_pool.client.connection import (
+    FILE,
+    SUPERVISOR_LOCK,
+    Connection,
+    NoConnection,
+    PoolStarting,
+    is_locked,
+    load_running,
+)
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.audit.audit_record import TOKEN_PREFIX
 from hsm_pool.console.own_reads import ConsolePool, OwnReads
+from hsm_pool.console.problems import NoPool, PoolStopped
+from hsm_pool.data_directory.pool_files import is_pool
 from hsm_pool.errors import PermissionDenied
 from hsm_pool.limits import TOKEN_BYTES_MAX
 from security_domain.encoding import decode_lenient
@@ -96,7 +106,19 @@ class Clients:
 
     def connection(self) -> Connection:
         """Read the pool's connection file. Raise NoConnection if the pool is not running."""
-        return load_running(self.data_directory)
+        directory = self.data_directory
+        try:
+            return load_running(directory)
+        except PoolStarting:
+            raise
+        except NoConnection:
+            if is_locked(directory / SUPERVISOR_LOCK):
+                raise
+            if is_pool(directory):
+                raise PoolStopped(f"its data is in {directory}") from None
+            if not (directory / FILE).exists():
+                raise NoPool(f"{directory} has no pool") from None
+            raise
 
     def pool(self, default: str, timeout_seconds: float | None = None) -> Pool:
         """Return a cached gRPC client, which the caller must not close.

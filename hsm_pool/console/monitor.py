@@ -212,7 +212,7 @@ class Monitor:
 
 def changes(before: Sample, after: Sample) -> list[Event]:
     if bool(before.nodes) != bool(after.nodes):
-        return [Event(after.at, "The pool has started" if after.nodes else "The pool has stopped")]
+        return [Event(after.at, after.problem.title if after.problem else "The pool has started")]
     texts = []
     for index, (old, new) in enumerate(zip(before.nodes, after.nodes, strict=True)):
         starts = old.status.incarnation, new.status.incarnation

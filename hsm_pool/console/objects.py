@@ -18,6 +18,7 @@ from hsm_pool.common.keys.key_kinds import Curve, KeyType
 from hsm_pool.errors import KeyNotFound
 from hsm_pool.limits import PAGE_SIZE_MAX
 
+ITEMS_SHOWN: Final = 100
 SEARCH_PAGES_MAX: Final = 200
 """The maximum number of list pages that the console reads to fill one page of search results.
 
@@ -172,8 +173,8 @@ def find(
 ) -> tuple[list[Item], str]:
     """Return the objects that match the text ``search``, and the page token for continuing the search.
 
-    The search starts at the page that ``token`` identifies, and stops once it has found about one page of
-    matches.
+    The search starts at the page that ``token`` identifies, and stops once it has found about
+    ``ITEMS_SHOWN`` matches.
     """
     items: list[Item] = []
     for _ in range(SEARCH_PAGES_MAX):
@@ -185,7 +186,7 @@ def find(
             found = [item_of(kind, entry, now) for entry in getattr(page, kind.plural)]
         items += [item for item in found if item.contains(search)]
         token = page.next_page_token
-        if not token or len(items) >= PAGE_SIZE_MAX:
+        if not token or len(items) >= ITEMS_SHOWN:
             break
     return items, token
 

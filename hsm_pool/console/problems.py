@@ -28,12 +28,20 @@ EXPECTED: Final = (MHSMError, SecurityDomainError, NoConnection, NoClient, OSErr
 """The exception types that pages catch and display to the user. Any other exception is a bug."""
 
 
+class PoolStopped(NoConnection):
+    """The data directory has a pool, but no supervisor runs it."""
+
+
+class NoPool(NoConnection):
+    """No pool has been created in the data directory."""
+
+
 @dataclass(frozen=True, slots=True)
 class Problem:
     """Why a page or an action failed, and what to do about it."""
 
     kind: str
-    """locked, unreachable, forbidden, missing, injected or failed."""
+    """locked, stopped, unreachable, forbidden, missing, injected or failed."""
     status: int
     title: str
     message: str
@@ -46,6 +54,11 @@ def problem_of(error: Exception, principal: str = "", vault: str = "", scope: st
 
     For a permission error, the other arguments are passed to :func:`permissions.for_error`.
     """
+    if isinstance(error, PoolStopped):
+        return Problem("stopped", 503, "The pool is stopped", str(error), ["to start it:", "mhsm up"])
+    if isinstance(error, NoPool):
+        steps = ["start the console with another --data-dir, or create a pool here:", "mhsm up"]
+        return Problem("stopped", 503, "There is no pool", str(error), steps)
     if isinstance(error, VaultReadOnly):
         return Problem("injected", 503, "A test has injected a fault", error.message, ["mhsm fault list"])
     if isinstance(error, PermissionDenied):

@@ -12,25 +12,28 @@ from typing import Final
 
 from starlette.responses import Response
 
+from hsm_pool.cli.security_domain import recovered_disk
 from hsm_pool.cli.security_domain.begin_ceremony_commands import require_no_ceremony
 from hsm_pool.client import calls
-from hsm_pool.client.command_lines import Placeholder
+from hsm_pool.client.command_lines import Placeholder, join
 from hsm_pool.client.pool import Pool
 from hsm_pool.console.clients import ADMINISTRATOR, Clients
 from hsm_pool.console.forms import PEM_CERTIFICATE, Action, Done, Field, Form, Values
 from hsm_pool.console.visit import Page, Visit, valid_number
 from hsm_pool.errors import InvalidField, NotFresh
 from hsm_pool.limits import PARTITIONS
-from hsm_pool.status import ceremonies
+from hsm_pool.status import ceremonies, rescues
 from hsm_pool.status.partitions import read_status_rows
-from hsm_pool.status.rows import PartitionStatus, ready_for_queries
+from hsm_pool.status.rows import PartitionStatus, announced_rescue, ready_for_queries
 from mhsm.security_domain.v1 import security_domain_pb2
 from security_domain import container, officers
-from security_domain.fingerprints import words
+from security_domain.fingerprints import words, words_of_thumbprint
 
 _PATH: Final = "/ceremonies"
 _COMMAND: Final = ("mhsm", "security-domain")
 _POLL_SECONDS: Final = 3.0
+_TITLES: Final = {"verification": "Proof of quorum", "share_rotation": "Change of officers"}
+"""The manual's names for the purposes that the protocol names differently."""
 _ATTEMPT_ID = re.compile(r"[0-9a-f]{32}")
 
 
@@ -46,8 +49,13 @@ class _Officer:
 class _Progress:
     ceremony: security_domain_pb2.Ceremony
     title: str
+    stage: str
     expires: datetime
     fingerprints: dict[str, str]
+    new_officers: list[str]
+    """The fingerprint words of the officers whom the ceremony appoints."""
+    disk: list[str]
+    """What the officers approve in a disk recovery."""
     fetch_command: str
     officers: list[_Officer]
     """The officers of the ceremony. The list is empty in a recovery from a file in Azure's format."""
@@ -59,6 +67,15 @@ class _Domain:
     required: int
     officers: list[tuple[str, str]]
     """Each officer's name and thumbprint."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Rescue:
+    summary: str
+    required: int
+    new_officers: list[str]
+    steps: list[tuple[str, str]]
+    """Each step's introduction and command."""
 
 
 def _domain_in_force(pool: Pool, row: PartitionStatus) -> _Domain:
@@ -82,9 +99,12 @@ def _progress(ceremony: security_domain_pb2.Ceremony, clients: Clients) -> _Prog
         rows.append(
             _Officer(name, entry.thumbprint, submitted, clients.command(*_COMMAND, "submit-share", *files))
         )
-    purpose = ceremonies.purpose(ceremony).replace("_", " ")
-    stage = ceremonies.stage(ceremony)
-    title = "unlock" if purpose == "recovery" and not ceremony.new_pool else purpose
+    purpose = ceremonies.purpose(ceremony)
+    title = _TITLES.get(purpose, purpose.replace("_", " ").capitalize())
+    if ceremony.HasField("disk"):
+        title = "Disk recovery"
+    elif purpose == "recovery" and not ceremony.new_pool:
+        title = "Unlock"
     compared = {
         "Exchange key": ceremony.exchange_public_key,
         "Security-domain file": ceremony.security_domain_file,
@@ -92,11 +112,26 @@ def _progress(ceremony: security_domain_pb2.Ceremony, clients: Clients) -> _Prog
     outputs = ("--output", domain, "--attempt-output", attempt)
     return _Progress(
         ceremony,
-        title.capitalize() + (f": {stage}" if stage else ""),
+        title,
+        ceremonies.stage(ceremony),
         ceremony.expires.ToDatetime(UTC),
         {label: words(data) for label, data in compared.items() if data},
+        [words_of_thumbprint(thumbprint) for thumbprint in ceremony.new_officers],
+        recovered_disk.describe_ceremony(ceremony),
         clients.command(*_COMMAND, "fetch-file", "--partition", str(ceremony.partition_index), *outputs),
         rows,
+    )
+
+
+def _rescue(rows: list[PartitionStatus], clients: Clients) -> _Rescue | None:
+    rescue = announced_rescue(rows)
+    if rescue is None:
+        return None
+    return _Rescue(
+        rescues.status_line(rescue),
+        rescue.new_required,
+        [words_of_thumbprint(thumbprint) for thumbprint in rescue.new_officers],
+        [(step.text, clients.for_pool(join(step.command))) for step in rescues.steps(rescue)],
     )
 
 
@@ -120,6 +155,8 @@ def _show(visit: Visit) -> Response:
     return visit.render(
         "ceremonies.html",
         domain=_domain_in_force(pool, readable[0]) if readable else None,
+        rescue=_rescue(rows, visit.clients),
+        superseded=ceremonies.SUPERSEDED,
         not_checked=not_checked,
         states={row.state for row in rows},
         ceremonies=[_progress(ceremony, visit.clients) for ceremony in active],

@@ -49,6 +49,7 @@ def overview(visit: Visit) -> Response:
         timeline=timeline.draw(samples, events),
         events=[(time.strftime("%H:%M:%S", time.gmtime(event.at)), event) for event in newest],
         findings=findings,
+        has_ceremony=any(finding.code is Code.CEREMONY_IN_PROGRESS for finding in sample.findings),
         effects=effects_of(findings),
         steps=steps_of(findings),
         on_machine=lambda step: for_pool(join(step.command), Placeholder("DIRECTORY")),
@@ -166,7 +167,7 @@ def _patch(visit: Visit) -> Form:
 def _continue_work(visit: Visit) -> Form:
     description = "The controller continues the work that has halted."
     return _control(
-        visit, "Continue the work", "Continue", ["mhsm-fabric", "resume"], description, "Continued"
+        visit, "Continue the work", "Continue", ["mhsm-fabric", "resume"], description, "Continued the work"
     )
 
 
@@ -175,7 +176,9 @@ def _abandon_work(visit: Visit) -> Form:
     description = (
         "The controller cancels the restart or patch. Drained partitions stay drained until you resume them."
     )
-    return _control(visit, "Abandon the work", "Abandon", words, description, "Abandoned", destructive=True)
+    return _control(
+        visit, "Abandon the work", "Abandon", words, description, "Abandoned the work", destructive=True
+    )
 
 
 def _undrain(visit: Visit) -> Form:

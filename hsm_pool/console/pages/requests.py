@@ -12,11 +12,12 @@ from starlette.responses import Response
 from hsm_pool.cli.audit.query_commands import full_identity
 from hsm_pool.client import audit_calls
 from hsm_pool.client.audit_records import Entry, damage_message
+from hsm_pool.client.command_lines import join
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.audit.audit_record import TOKEN_PREFIX, AuditRecord
 from hsm_pool.console import permissions
 from hsm_pool.console.assignments import Assignments, Finding
-from hsm_pool.console.audit_feed import WINDOWS, Filter
+from hsm_pool.console.audit_feed import DENIED, WINDOWS, Filter
 from hsm_pool.console.clients import ADMINISTRATOR
 from hsm_pool.console.forms import Action, Done, Form, Values
 from hsm_pool.console.visit import Page, Visit
@@ -29,6 +30,7 @@ from mhsm.audit.v1 import audit_pb2
 
 _CALL_SECONDS: Final = 5.0
 _RESULTS: Final = ("Success", "Failed", "Denied")
+_DENIED_FIELD: Final = f'"resultSignature": "{DENIED}"'
 _OPERATIONS: Final = sorted({rule.audit_name for rule in OPERATIONS.values() if rule.actions})
 
 
@@ -75,7 +77,7 @@ def _list(visit: Visit) -> Response:
         if index not in errors:
             with suppress(MHSMError):
                 logs[index] = pool.partition_status(index)
-    queries = [_query({**given, "caller": caller, "result": wanted.result_type}) for caller in callers]
+    queries = [] if rejected else [_query(visit, wanted, caller) for caller in callers]
     return visit.render(
         "requests.html",
         rejected.status if rejected else 200,
@@ -93,9 +95,19 @@ def _list(visit: Visit) -> Response:
     )
 
 
-def _query(options: dict[str, str]) -> list[str]:
-    arguments = [word for name, value in options.items() if value for word in (f"--{name}", value)]
-    return ["mhsm", "audit", "query", *arguments]
+def _query(visit: Visit, wanted: Filter, caller: str) -> str:
+    """Return the command that selects a caller's records with the page's filters."""
+    options = {
+        "operation": wanted.operation,
+        "caller": caller,
+        "key": wanted.key,
+        "result": wanted.result_type,
+    }
+    words = ["mhsm", "audit", "query"]
+    words += [word for name, value in options.items() if value for word in (f"--{name}", value)]
+    if wanted.result != "Denied":
+        return visit.clients.command(*words)
+    return f"{visit.clients.command(*words, '--json')} | {join(['grep', _DENIED_FIELD])}"
 
 
 def _cause(record: AuditRecord) -> str:

@@ -88,4 +88,5 @@ def run_shown(command: str, directory: Path) -> None:
     """Run a command that the console shows, in ``directory``, with the keys of :func:`write_keys`."""
     program, *arguments = shlex.split(re.sub(r"KEY_FILE_(\d+)", r"officer-\1.key", command))
     assert program == "mhsm"
-    mhsm(*arguments, cwd=directory)
+    confirmation = ["--yes"] if "submit-share" in arguments else []  # an officer confirms at a terminal
+    mhsm(*arguments, *confirmation, cwd=directory)

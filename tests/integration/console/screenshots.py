@@ -138,6 +138,17 @@ def _requests(camera: _Camera) -> None:
     camera.shoot("denial")
 
 
+def _new_officers(camera: _Camera, pool: RunningPool) -> None:
+    certificates = [officer.certificate_der for officer in make_officers(3)]
+    with pool.client("administrator") as administrator:
+        begun = administrator.new_generation(certificates, 2)
+        camera.shoot("approval", "/ceremonies")
+        administrator.cancel_ceremony(begun.partition_index, begun.attempt_id)
+        rescue = administrator.announce_rescue(certificates, 2)
+        camera.shoot("rescue", "/ceremonies")
+        administrator.withdraw_rescue(rescue.rescue_id)
+
+
 def _overview(camera: _Camera, pool: RunningPool, seconds: float) -> None:
     page, began = camera.page, time.monotonic()
     with _signing(pool):
@@ -177,7 +188,7 @@ def main() -> None:
             return _Camera(new_page(browser, errors), link, output)
 
         camera = camera_of()
-        camera.shoot("unreachable")
+        camera.shoot("no-pool")
         pool = RunningPool(directory / "data", options=("--testing",))
         stack.callback(pool.down)
         _activation(camera, pool, directory)
@@ -189,8 +200,10 @@ def main() -> None:
         reader.shoot("forbidden", "/requests")
         reader.page.context.clear_cookies()
         reader.shoot("signed-out", "/keys")
+        _new_officers(camera, pool)
         _overview(camera, pool, arguments.seconds)
         pool.down()
+        camera.shoot("stopped", "/keys")
         pool.up()
         pool.await_states(["LOCKED"] * 3)
         camera.shoot("locked", "/keys")

@@ -89,7 +89,7 @@ def commands_in(response: requests.Response) -> list[str]:
 
 def parsed(line: str) -> dict:
     """Parse a command that a page shows with the real CLI, without running it, and return its parameters."""
-    program, *words = shlex.split(line)
+    program, *words = shlex.split(line.partition(" | grep ")[0])
     command = {"mhsm": mhsm, "mhsm-fabric": mhsm_fabric}[program]
     while isinstance(command, click.Group):
         command = command.get_command(click.Context(command), words.pop(0))

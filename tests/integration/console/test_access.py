@@ -127,11 +127,21 @@ def test_a_form_is_bounded_and_must_be_utf8(visitor):
 
 
 @pytest.mark.parametrize("path", ["/", "/keys", "/vaults", "/roles", "/requests", "/controls", "/ceremonies"])
-def test_a_stopped_pool_is_explained(visitor, path):
+def test_a_missing_pool_is_explained(visitor, path):
     response = visitor.get(path)
-    assert "The pool is unreachable" in text_of(response)
+    assert "There is no pool" in text_of(response)
     (command,) = commands_in(response)
     assert (response.status_code, command.startswith("mhsm up --data-dir /")) == (NO_POOL, True)
+
+
+@pytest.mark.parametrize("path", ["/", "/keys"])
+def test_a_stopped_pool_is_not_called_unreachable(tmp_path, path):
+    (tmp_path / "pool.json").write_text("{}")
+    with served.in_thread(Clients(tmp_path)) as link:
+        response = Visitor(link).get(path)
+    assert "The pool is stopped" in text_of(response)
+    assert commands_in(response) == [f"mhsm up --data-dir {tmp_path}"]
+    assert text_of(response).count("--data-dir") == 1
 
 
 def test_a_secret_signs_in_and_out(tmp_path):

@@ -7,6 +7,8 @@ from collections.abc import Iterator
 
 import pytest
 
+from hsm_pool import limits
+from hsm_pool.client import batch_calls, calls
 from tests.integration.console import sample_data, served
 from tests.integration.console.chromium import chromium, expect, new_page, serious_findings
 from tests.integration.console.sample_data import READER, VAULT
@@ -158,6 +160,38 @@ def test_a_killed_partition_heals(tab, pool):
     expect(page.locator("#partition-1")).to_contain_text("peer")
     expect(page.locator("#partition-1 .badge")).to_have_text("Serving")
     expect(page.locator("#lane-1 rect").last).to_have_class("good")
+
+
+def test_a_rolling_restart_is_followed_to_its_end(tab, pool):
+    page = tab.page
+    expected = [f"{pool.status(index).incarnation + 1}" for index in range(3)]
+    tab.open("/")
+    tab.act("Restart all", "Restart all")
+    expect(page.locator("#work")).to_contain_text("in progress")
+    expect(page.locator(".boundary dt:text('Starts') + dd")).to_have_text(expected)
+    expect(page.locator("#work")).to_be_hidden()
+    expect(page.locator(".sent li").first).to_contain_text("RESUME(2)OK")
+    expect(page.locator("#serving")).to_have_text("3 of 3")
+    expect(page.locator(".banner:visible")).to_have_count(0)
+
+
+def test_a_thousand_keys_can_be_paged_through_and_searched(tab, pool):
+    page, names = tab.page, [f"key-{number:04}" for number in range(1000)]
+    writes = [calls.create_key(name, key_type="EC", curve="P-256", vault="many") for name in names]
+    with pool.client("administrator") as administrator, pool.client() as client:
+        administrator.create_vault("many", administrators=["client/application"])
+        for start in range(0, len(writes), limits.BATCH_WRITES_MAX):
+            list(batch_calls.write_all(client, writes[start : start + limits.BATCH_WRITES_MAX]))
+    tab.open("/vaults/many/keys")
+    rows = page.locator("tbody th")
+    for start in range(0, len(names), 100):
+        if start:
+            page.get_by_role("link", name="Next page").click()
+        expect(rows).to_have_text(names[start : start + 100])
+    expect(page.get_by_role("link", name="Next page")).to_have_count(0)
+    page.get_by_role("searchbox").fill("KEY-099")
+    page.keyboard.press("Enter")
+    expect(rows).to_have_text(names[990:])
 
 
 def test_a_read_only_identity_can_change_nothing(new_tab, pool):

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import html
+import json
 import os
 import re
 import shlex
+import subprocess
 from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import replace
@@ -26,16 +28,17 @@ from hsm_pool.console import monitor, objects
 from hsm_pool.console.clients import Clients
 from hsm_pool.console.pages import ceremonies
 from hsm_pool.console.visit import Visit
-from hsm_pool.errors import InternalError, Overloaded, PermissionDenied
+from hsm_pool.errors import InternalError, KeyNotFound, Overloaded, PermissionDenied
 from hsm_pool.partition.services.compat import compatibility
 from mhsm.compat.v1.compat_pb2 import ListFindingsResponse
 from security_domain import container
+from security_domain.fingerprints import words
 from security_domain.officers import certificate_pem, save_private_key
 from tests.integration.console import sample_data, served
 from tests.integration.console.sample_data import NOBODY, READER, VAULT
 from tests.integration.console.served import Visitor, commands_in, inputs_of, parsed, text_of
 from tests.support.rest_client import RestClient, token_of
-from tests.support.running_pool import SECONDS_MIN, until
+from tests.support.running_pool import SECONDS_MIN, make_officers, until
 from tests.support.vault_client import VaultClient, body_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_hedging")]
@@ -428,6 +431,7 @@ def test_the_consoles_reads_are_hidden_but_not_those_of_a_program_with_its_ident
 
 def test_search_and_paging_cover_all_pages(console, pool, monkeypatch):
     monkeypatch.setattr(objects, "PAGE_SIZE_MAX", 1)
+    monkeypatch.setattr(objects, "ITEMS_SHOWN", 2)
     with pool.client() as client:
         expected = [key.name.split("/")[1] for key in client.list_keys()]
     found, path = [], "/keys"
@@ -549,13 +553,16 @@ def test_a_name_in_the_filter_matches_the_token_and_the_certificate(console, poo
     )
 
 
-def test_a_denied_rest_request_is_explained_at_its_vault(console, pool):
+def test_a_denied_rest_request_is_explained_at_its_object(console, pool):
     caller = RestClient(pool, name="stranger")
     assert VaultClient(caller, VAULT)("GET", "/secrets/api-token").status == 403
     listed = console.get(f"/requests?result=Denied&caller=token/{caller.principal}")
     denial = console.get(re.search(r'href="(/requests/\d+/\d+)"', listed.text)[1])
     suggested = parsed(commands_in(denial)[0])
-    assert (suggested["assignee"], suggested["scope"]) == (caller.principal, f"/vaults/{VAULT}")
+    assert (suggested["assignee"], suggested["scope"]) == (
+        caller.principal,
+        f"/vaults/{VAULT}/secrets/api-token",
+    )
 
 
 def test_a_denial_by_an_access_policy_suggests_a_policy(console, pool):
@@ -585,6 +592,55 @@ def test_the_log_shows_a_change_once_and_is_not_filled_by_the_console(console, p
         return pool.status(0).audit_records == before
 
     until(idle_refresh_writes_nothing, 10, "a refresh without an audit record")
+
+
+def output_of(line: str) -> str:
+    """Run a displayed command, and the filter that it is piped to."""
+    command, _, pipe = line.partition(" | ")
+    result = CliRunner().invoke(mhsm, shlex.split(command)[1:])
+    assert result.exit_code == 0, result.output
+    if not pipe:
+        return result.stdout
+    return subprocess.run(
+        shlex.split(pipe), input=result.stdout, capture_output=True, text=True, check=True
+    ).stdout
+
+
+def test_the_command_selects_the_requests_that_the_page_shows(console, pool):
+    with pool.client() as client, pool.client(NOBODY) as stranger:
+        client.create_key("filtered", key_type="EC", curve="P-256")
+        client.get_key("keys/filtered")
+        with pytest.raises(KeyNotFound):
+            client.get_key(f"keys/filtered/versions/{'0' * 32}")
+        with pytest.raises(PermissionDenied):
+            stranger.get_key("keys/filtered")
+    for query, count in {
+        "": 3,
+        "result=Success": 1,
+        "result=Failed": 2,
+        "result=Denied": 1,
+        f"caller={NOBODY}": 1,
+    }.items():
+        page = console.get(f"/requests?operation=KeyGet&key=filtered&{query}")
+        shown = set(re.findall(r'href="/requests/(\d+/\d+)"', page.text))
+        (line,) = commands_in(page)
+        records = map(json.loads, output_of(line if "--json" in line else f"{line} --json").splitlines())
+        assert ({f"{each['partition']}/{each['index']}" for each in records}, len(shown)) == (shown, count)
+    assert (
+        commands_in(console.get("/requests?result=Other")) == commands_in(console.get("/access?from=x")) == []
+    )
+
+
+@pytest.mark.parametrize("query", ["", "?deleted=1"])
+@pytest.mark.parametrize(
+    "path", ["/keys", *(f"/vaults/{VAULT}/{kind.plural}" for kind in objects.KINDS.values())]
+)
+def test_the_command_lists_the_objects_that_the_page_shows(console, path, query):
+    page = console.get(path + query)
+    first_words = [line.split()[0] for line in output_of(*commands_in(page)).splitlines()]
+    listed = [word.partition("/versions/")[0].rpartition("/")[2] for word in first_words if word != "NAME"]
+    assert listed == names(page)
+    assert commands_in(console.get(f"{path}?search=e")) == []
 
 
 def test_the_logs_can_be_verified(console):
@@ -697,6 +753,31 @@ def test_a_ceremony_shows_who_is_missing_and_no_share(console, pool):
     assert "is in progress" in text_of(console.post("/actions/ceremony/verify"))
     canceled = act(console, f"ceremony/cancel?partition=0&attempt={begun.attempt_id.hex()}", confirm="yes")
     assert "No ceremony is in progress" in text_of(canceled)
+
+
+def test_officers_see_whom_they_approve_and_whom_a_rescue_appoints(console, pool):
+    new = make_officers(3)
+    certificates = [officer.certificate_der for officer in new]
+    appointed = "New quorum: 3 of 3 officers", *map(words, certificates)
+    with pool.client("administrator") as administrator:
+        begun = administrator.new_generation(certificates, 3)
+        try:
+            text = console.text("/ceremonies")
+            assert all(each in text for each in ("Stage 1 of 2", "0 of 2 shares", *appointed)), text
+            pool.approve(administrator, begun)
+            text = console.text("/ceremonies")
+            assert all(each in text for each in ("Stage 2 of 2", "0 of 3 shares", *appointed)), text
+        finally:
+            administrator.cancel_ceremony(begun.partition_index, begun.attempt_id)
+        rescue = administrator.announce_rescue(certificates, 3)
+        try:
+            page = until(
+                lambda: rescue.rescue_id in (found := console.get("/ceremonies")).text and found, 10, "it"
+            )
+        finally:
+            administrator.withdraw_rescue(rescue.rescue_id)
+    assert all(each in text_of(page) for each in appointed)
+    assert [line.split()[2] for line in commands_in(page)] == ["cancel-rescue"]
 
 
 @pytest.mark.full
