@@ -29,7 +29,7 @@ def record_target(method: str, request: Callable[[], Any], record: Operation) ->
 
 def _target_of(method: str, request: Callable[[], Any]) -> str:
     if method.endswith(failed_targets.ASSIGNMENT_CHANGES):
-        return str(request().scope)
+        return getattr(request(), "scope", "")
     if method.startswith(failed_targets.VAULT_SERVICE):
         return f"vaults/{getattr(request(), 'name', '')}"
     return resource_of(request())
