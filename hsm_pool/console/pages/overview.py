@@ -41,11 +41,14 @@ def overview(visit: Visit) -> Response:
         return visit.render("problem.html", sample.problem.status, problem=sample.problem)
     newest = sorted(events, key=lambda event: event.at)[::-1][:_EVENTS_SHOWN]
     findings = [finding for finding in sample.findings if finding.code not in _FOR_OFFICERS]
+    states = [node.state for node in sample.nodes]
+    if set(states) == {"locked"} and all(finding.code is Code.LOCKED for finding in findings):
+        findings = []  # the first banner says so
     return visit.render(
         "overview.html",
         sample=sample,
         refresh_seconds=visit.console.monitor.interval_seconds,
-        states=[node.state for node in sample.nodes],
+        states=states,
         timeline=timeline.draw(samples, events),
         events=[(time.strftime("%H:%M:%S", time.gmtime(event.at)), event) for event in newest],
         findings=findings,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 from collections.abc import Iterator
 
 import pytest
@@ -285,6 +286,7 @@ def test_an_unlock_is_followed_to_its_end(tab, pool, tmp_path):
     pool.await_states(["LOCKED"] * 3)
     tab.errors[:] = [error for error in tab.errors if "status of 503" not in error]
     tab.open("/")
+    expect(page.locator(".banner:visible")).to_have_text([re.compile("The pool is locked")])
     tab.act("Restart all", "Restart all")
     expect(page.locator("form [role=alert]")).to_contain_text("The pool is locked")
     tab.expect_status(503)

@@ -638,8 +638,8 @@ def test_the_command_selects_the_requests_that_the_page_shows(console, pool):
 def test_the_command_lists_the_objects_that_the_page_shows(console, path, query):
     page = console.get(path + query)
     first_words = [line.split()[0] for line in output_of(*commands_in(page)).splitlines()]
-    listed = [word.partition("/versions/")[0].rpartition("/")[2] for word in first_words if word != "NAME"]
-    assert listed == names(page)
+    listed = [word.partition("/versions/")[0].rpartition("/")[2] for word in first_words]
+    assert [name for name in listed if name not in {"name", "no"}] == names(page)  # a heading, or "no keys"
     assert commands_in(console.get(f"{path}?search=e")) == []
 
 
