@@ -10,9 +10,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from hsm_pool.client.connection import NoConnection
-from hsm_pool.client.waiting import wait_until
 from hsm_pool.node.process_control.processes import is_running
-from hsm_pool.tools.harness.local_pool import PARTITIONS, RECOVERY_SECONDS, LocalPool, wait_for
+from hsm_pool.tools.harness.local_pool import PARTITIONS, LocalPool
 from hsm_pool.tools.harness.operator_command import mhsm
 
 
@@ -70,7 +69,7 @@ class AttendedPool(LocalPool):
         """Kill all partitions at once, since a survivor would pass the keys to the others."""
         for index in PARTITIONS:
             self.kill(index, "partition")
-        wait_for(lambda: self.has_states(["LOCKED"] * len(PARTITIONS)), "a locked pool")
+        self.wait_for_partitions(lambda: self.has_states(["LOCKED"] * len(PARTITIONS)))
 
     def unlock(self, domain: Domain) -> None:
         attempt = domain.file.with_name("unlock.json")
@@ -106,6 +105,4 @@ class AttendedPool(LocalPool):
             key = ("--officer-key", officer["key_file"])
             progress = self.mhsm("security-domain", "submit-share", "--yes", *files, *key)
             self._say(f"an officer submitted a share: {progress['accepted']} of {progress['required']}")
-        if not wait_until(self.all_serve, RECOVERY_SECONDS):
-            reasons = [status.state_reason if status else "no response" for status in self.statuses()]
-            raise RuntimeError(f"the partitions do not serve after the ceremony: {self.states()}, {reasons}")
+        self.wait_for_partitions(self.all_serve)
