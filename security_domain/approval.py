@@ -16,6 +16,7 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import rsa
 
+from security_domain import certificates
 from security_domain.encoding import canonical, check_object, decode, encode, parse_object
 from security_domain.errors import InvalidApproval, InvalidFile
 from security_domain.private_key import PSS, PrivateKey, sign_pss
@@ -52,7 +53,7 @@ class PoolIdentity:
     def of(pool_id: str, *, owner_root: x509.Certificate, platform_root: x509.Certificate) -> PoolIdentity:
         """An officer must pass the roots against which they have verified the ceremony's evidence."""
         roots = {"owner": owner_root, "platform": platform_root}
-        digests = {name: root.fingerprint(hashes.SHA256()).hex() for name, root in roots.items()}
+        digests = {name: certificates.digest(root) for name, root in roots.items()}
         return PoolIdentity(pool_id, digests)
 
 

@@ -11,6 +11,7 @@ from collections.abc import Callable, Sequence
 from asn1crypto import cms
 from asn1crypto import x509 as asn1_x509
 from cryptography import x509
+from cryptography.hazmat.primitives import hashes
 
 from security_domain import der, pem
 from security_domain.errors import UnreadableFile
@@ -154,6 +155,11 @@ def root(content: bytes) -> x509.Certificate:
         UnreadableFile: There is no certificate, or the choice is ambiguous; the error lists the subjects.
     """
     return _select_one(load_all(content), lambda entry, other: entry.issuer == other.subject)
+
+
+def digest(certificate: x509.Certificate) -> str:
+    """Return the hexadecimal SHA-256 by which approvals and audit records name a root certificate."""
+    return certificate.fingerprint(hashes.SHA256()).hex()
 
 
 def _select_one(

@@ -23,6 +23,7 @@ class Finding:
 
     partition: int
     description: str
+    is_lost_log: bool = False
 
 
 @dataclass(slots=True)

@@ -125,17 +125,17 @@ class Verifier:
         self._report.lost = lost_logs.find(anchors, self._present, known_lost)
         for lost in self._report.lost:
             if not lost.known:
-                self._add_finding(lost.checkpoint.partition, lost.description)
+                self._add_finding(lost.checkpoint.partition, lost.description, is_lost_log=True)
         self._check_removals()
         self._check_witnesses(directories)
         self._report.repeated_names = self._signers.repeated_names()
         self._mutations.compare_spans(log.sequences for log in self._report.logs)
         return self._report
 
-    def _add_finding(self, partition: int, what: str) -> None:
+    def _add_finding(self, partition: int, what: str, *, is_lost_log: bool = False) -> None:
         # The text contains untrusted file content and is printed to a terminal.
         shown = "".join(letter if letter.isprintable() else "\ufffd" for letter in what)
-        self._report.findings.append(Finding(partition, shown))
+        self._report.findings.append(Finding(partition, shown, is_lost_log))
 
     # -- external checkpoints ------------------------------------------------------------
 

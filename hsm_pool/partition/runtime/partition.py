@@ -14,7 +14,6 @@ from pathlib import Path
 from typing import Protocol
 
 from cryptography import x509
-from cryptography.hazmat.primitives import hashes
 
 from hsm_pool import __version__
 from hsm_pool.common.azure import region
@@ -55,6 +54,7 @@ from hsm_pool.partition.store.clock import system_time_ms
 from hsm_pool.partition.store.etcd_client import EtcdClient
 from hsm_pool.partition.store.sealing import PoolKeys
 from hsm_pool.partition.store.state_file import StateDirectory
+from security_domain import certificates
 from security_domain.approval import PoolIdentity
 
 _SEALING_KEY_BYTES = 32
@@ -99,7 +99,7 @@ class Partition:
             settings.pool_id, owner_root=anchors.owner_root, platform_root=anchors.platform_root
         )
         client_root = x509.load_pem_x509_certificate(Path(settings.client_plane.ca_file).read_bytes())
-        self._client_root_digest = client_root.fingerprint(hashes.SHA256()).hex()
+        self._client_root_digest = certificates.digest(client_root)
         self.firmware = PartitionFirmware(settings, anchors)
         self.faults = FirmwareFaults(settings, self._withdraw)
         self._keys_from_peers = keys_from_peers

@@ -9,13 +9,13 @@ from datetime import datetime
 from pathlib import Path
 
 from cryptography import x509
-from cryptography.hazmat.primitives import hashes
 
 from hsm_pool.common import timestamps
 from hsm_pool.limits import PARTITIONS
-from hsm_pool.partition.audit.report import Finding, Report
+from hsm_pool.partition.audit.report import Report
 from hsm_pool.tools.audit_export.verification import verify_export
 from hsm_pool.tools.audit_history.evidence import Export, PoolEvidence, Records
+from security_domain import certificates
 
 
 def read(
@@ -65,17 +65,16 @@ def _time(moment: datetime) -> str:
 
 
 def _digest(certificate: x509.Certificate | None) -> str:
-    return certificate.fingerprint(hashes.SHA256()).hex() if certificate else ""
+    return certificates.digest(certificate) if certificate else ""
 
 
 def _only_replaced_logs_are_lost(report: Report, records: Records) -> bool:
-    """Return whether each finding is a log that was lost with a partition whose replacement is on record."""
-    unexplained = [lost for lost in report.lost if not lost.known]
-    findings = [Finding(lost.checkpoint.partition, lost.description) for lost in unexplained]
-    if report.findings != findings or sum(bool(log.log_id) for log in report.logs) < PARTITIONS:
+    """Return whether each finding is a log that was lost with a partition whose replacement is in the log."""
+    is_only_loss = all(finding.is_lost_log for finding in report.findings)
+    if not is_only_loss or sum(bool(log.log_id) for log in report.logs) < PARTITIONS:
         return False
     try:
         replaced = Counter(record.properties.get("replacedPartition") for record in records.events())
     except (ValueError, TypeError):
         return False
-    return Counter(finding.partition for finding in findings) <= replaced
+    return Counter(finding.partition for finding in report.findings) <= replaced

@@ -216,7 +216,7 @@ def test_a_restore_that_has_lost_a_record_on_its_way_replaces_nothing(lost, new,
 
 
 def test_two_backups_of_the_same_content_have_unrelated_digests(lost):
-    """Whoever can take backups and guess a secret must not be able to confirm the guess."""
+    """Anyone who can take backups and guess a secret must not be able to confirm the guess."""
     first = lost.back_up()[-1]["backup"]
     lost.backups = Backups(lost)
     second = lost.back_up()[-1]["backup"]
