@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import NoReturn
 
 from hsm_pool.cli.common.exit_codes import VERIFICATION, fail
@@ -28,3 +28,9 @@ def fail_for_findings(report: Report, hints: Sequence[str] = (), logs: str = "th
         "\n".join(hints),
         exit_code=VERIFICATION,
     )
+
+
+def reject_not_lost(log_ids: Collection[str]) -> None:
+    """Fail if ``--known-lost`` named logs that are not lost."""
+    if log_ids:
+        fail(f"log {min(log_ids)} is not lost", "omit --known-lost")

@@ -16,7 +16,7 @@ from hsm_pool.cli.audit.audit_files import (
     load_root,
     read_checkpoints,
 )
-from hsm_pool.cli.audit.findings import fail_for_findings
+from hsm_pool.cli.audit.findings import fail_for_findings, reject_not_lost
 from hsm_pool.cli.audit.log_access import (
     byte_progress,
     export_running_pool,
@@ -110,7 +110,7 @@ def verify(
     a signature is missing or forged, or a pool belongs to other officers.
 
     Exit code 5: nothing is forged, but the proof is incomplete. For example, a log was not read, or nobody
-    whom you trust vouches for an export.
+    whom you trust vouches for an export. It also means that a recovered pool may lack a revocation.
 
     Exit code 1: an --anchor file belongs to another pool or holds no checkpoint, DIRECTORY is neither an
     export nor a data directory, or a log named with --known-lost is not lost.
@@ -223,7 +223,7 @@ def _report(
     root_checked: bool,
     lacks_root: bool,
 ) -> None:
-    not_lost = sorted(set(known_lost) - {lost.log_id for lost in result.lost})
+    not_lost = set(known_lost) - {lost.log_id for lost in result.lost}
     if common.as_json:
         document = {
             "ok": result.ok and not not_lost and not lacks_root,
@@ -281,8 +281,7 @@ def _report(
             if lost.known:
                 echo(f"partition {lost.checkpoint.partition}: known gap: {lost.description}")
     if result.ok:
-        if not_lost:
-            fail(f"log {not_lost[0]} is not lost", "omit --known-lost")
+        reject_not_lost(not_lost)
         if not (common.as_json or lacks_root):
             echo(_verdict(result))
             for line in _limitations(result, root_checked=root_checked):

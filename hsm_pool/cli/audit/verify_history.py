@@ -6,10 +6,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
-from cryptography.hazmat.primitives import hashes
-
 from hsm_pool.cli.audit.audit_files import load_root
-from hsm_pool.cli.audit.findings import fail_for_findings
+from hsm_pool.cli.audit.findings import fail_for_findings, reject_not_lost
 from hsm_pool.cli.audit.log_access import byte_progress, fail_if_refused
 from hsm_pool.cli.common import files, officer_files
 from hsm_pool.cli.common.exit_codes import UNREACHABLE, VERIFICATION, fail
@@ -22,6 +20,7 @@ from hsm_pool.tools.audit_history.ceremonies import Person
 from hsm_pool.tools.audit_history.evidence import Contradiction, PoolEvidence
 from hsm_pool.tools.audit_history.history import GapKind, History, OtherOfficers
 from hsm_pool.tools.audit_history.trust import Anchors
+from security_domain import certificates
 
 _REMEDIES = {
     GapKind.UNTRUSTED_POOL: (
@@ -51,7 +50,7 @@ class Request:
 def anchors(officers: Sequence[Path], owner_roots: Sequence[Path]) -> Anchors:
     return Anchors(
         frozenset(map(Person.of, officer_files.certificates(officers))),
-        frozenset(load_root(path).fingerprint(hashes.SHA256()).hex() for path in owner_roots),
+        frozenset(certificates.digest(load_root(path)) for path in owner_roots),
     )
 
 
@@ -66,10 +65,13 @@ def verify(request: Request, common: CommonOptions) -> None:
     if request.html:
         content = page.render(written, request.command, escape)
         files.write_new(request.html, content.encode())
-    lines = [*written.lines(), *([written.verdict] if told.is_proved else [])]
-    common.report({"ok": told.is_proved, "history": asdict(told)} if common.as_json else {}, text=lines)
+    is_ok = not told.needs_attention
+    lines = [*written.lines(), *([written.verdict] if is_ok else [])]
+    common.report({"ok": is_ok, "history": asdict(told)} if common.as_json else {}, text=lines)
     if not told.is_proved:
         fail(written.verdict, _remedies(told), UNREACHABLE, reason="NOT_PROVED")
+    if not is_ok:
+        fail(written.verdict, _recovery_remedies(told), UNREACHABLE, reason="NEEDS_ATTENTION")
 
 
 def _evidence(request: Request, common: CommonOptions) -> Iterator[PoolEvidence]:
@@ -81,16 +83,17 @@ def _evidence(request: Request, common: CommonOptions) -> Iterator[PoolEvidence]
             fail_for_findings(result, logs=f"the audit logs in {directory}")
         not_lost -= {lost.log_id for lost in result.lost}
         yield evidence
-    if not_lost:
-        fail(f"log {min(not_lost)} is not lost", "omit --known-lost")
+    reject_not_lost(not_lost)
 
 
 def _checkpoints_by_export(request: Request) -> dict[Path, list[tuple[str, str]]]:
     """Give each anchor to the longest export of its log, because an older export cannot agree with it."""
+    assigned: dict[Path, list[tuple[str, str]]] = {directory: [] for directory in request.directories}
+    if not request.checkpoints:
+        return assigned
     with fail_if_refused():
         pool_ids = {directory: pool_id_of(directory) for directory in request.directories}
         lengths = {directory: log_lengths(directory) for directory in request.directories}
-    assigned: dict[Path, list[tuple[str, str]]] = {directory: [] for directory in request.directories}
     for text, source in request.checkpoints:
         checkpoint = Note.parse(text).checkpoint
         own = [directory for directory, pool_id in pool_ids.items() if pool_id == checkpoint.pool_id]
@@ -114,3 +117,14 @@ def _mismatch(error: OtherOfficers) -> Iterator[str]:
 
 def _remedies(told: History) -> str:
     return "\n".join(dict.fromkeys(_REMEDIES[gap.kind] for gap in told.gaps if gap.prevents_proof))
+
+
+def _recovery_remedies(told: History) -> str:
+    remedies = (
+        "repeat each lost revocation in the recovered pool, and verify a new export of it"
+        if each.has_source
+        else "add the latest export of the recovery's source; without one, review its keys and roles by hand"
+        for each in told.recoveries
+        if each.may_lack_revocations
+    )
+    return "\n".join(dict.fromkeys(remedies))

@@ -111,6 +111,10 @@ class History:
     def is_proved(self) -> bool:
         return not any(gap.prevents_proof for gap in self.gaps)
 
+    @property
+    def needs_attention(self) -> bool:
+        return not self.is_proved or any(each.may_lack_revocations for each in self.recoveries)
+
 
 class OtherOfficers(Contradiction):
     """No ceremony of a pool involves the auditor's officers, or officers whom they approved."""
@@ -130,7 +134,7 @@ def tell(exports: Iterable[PoolEvidence], anchors: Anchors, key_names: Sequence[
     try:
         return _history(evidence.merge(exports), anchors, key_names)
     except (LookupError, TypeError, ValueError, AttributeError):
-        # Whoever builds a pool can sign any record.
+        # Anyone who builds a pool can sign any record.
         raise Contradiction("a signed record is malformed") from None
 
 

@@ -62,6 +62,14 @@ class Recovery:
         """Whether the exports have the recovered state, and no gap after it."""
         return self.loss is not None and self.loss.is_complete
 
+    @property
+    def may_lack_revocations(self) -> bool:
+        """Whether the evidence leaves open that something revoked in the source is usable again."""
+        loss = self.loss
+        if loss is None or not loss.is_complete:
+            return True
+        return bool(loss.officer_changes) or not all(change.repeated_at for change in loss.revocations)
+
 
 def read(
     pool: PoolEvidence, trusted: Sequence[PoolEvidence], ceremonies: Sequence[Ceremony]

@@ -84,7 +84,7 @@ _GAPS: Final = {
 _NEVER_SHOWN: Final = (
     "anything after the end of an export's period, including later revocations",
     "that hardware protected the keys, because the HSM is simulated",
-    "that the machines' owner left the logs alone: whoever can read the partitions' files can sign as them",
+    "that the machines' owner left the logs alone: anyone who reads the partitions' files can sign as them",
     "who holds each officer's key, or that the name in a certificate is true",
 )
 
@@ -132,9 +132,8 @@ class Report:
 
 
 def write(history: History) -> Report:
-    attention = list(_attention(history))
     sections = (
-        Section("Needs attention", attention),
+        Section("Needs attention", list(_attention(history))),
         Section("Pools", [_pool(pool) for pool in history.pools]),
         Section("Ceremonies", _by_time(_ceremonies(history))),
         Section("Keys", [entry for key in history.keys for entry in _key(key)]),
@@ -145,7 +144,7 @@ def write(history: History) -> Report:
     verdict, tone = f"the history of {_count(len(history.pools), 'pool')} is verified", Tone.GOOD
     if not history.is_proved:
         verdict, tone = "the history is not proved", Tone.BAD
-    elif attention:
+    elif history.needs_attention:
         verdict, tone = f"{verdict}, and it needs attention", Tone.WARN
     return Report(verdict, tone, [section for section in sections if section.entries])
 

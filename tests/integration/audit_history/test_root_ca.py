@@ -25,7 +25,6 @@ from security_domain.officers import thumbprint_of
 from tests.integration.audit_history import stories
 from tests.integration.audit_history.stories import ASSIGNMENT, anchors, certificates, officer_options, tell
 from tests.support import forked_cli
-from tests.support.running_pool import mhsm
 
 pytestmark = pytest.mark.slow
 
@@ -38,6 +37,12 @@ def story(make_api_pool, tmp_path_factory):
 def verify(*arguments, cwd):
     """Run the command in a directory without a pool."""
     return forked_cli.run(["audit", "verify", *map(str, arguments), "--data-dir", "none"], cwd)
+
+
+def outcome(result):
+    """Return the exit code, the result's "ok" and the error's reason of a run with --json."""
+    reason = result.returncode and json.loads(result.stderr.splitlines()[-1])["error"]["reason"]
+    return result.returncode, json.loads(result.stdout.splitlines()[0])["ok"], reason or ""
 
 
 def thumbprints(people):
@@ -58,8 +63,8 @@ def kinds(told):
 def test_one_command_tells_the_whole_history(story, tmp_path):
     trusted = officer_options(story.first, tmp_path)
     result = verify(*trusted, story.recovered, story.lost, "--key", "ROOT", "--json", cwd=tmp_path)
-    assert result.returncode == 0, result.stderr
-    told = json.loads(result.stdout)["history"]
+    assert outcome(result) == (5, False, "NEEDS_ATTENTION"), result.stderr
+    told = json.loads(result.stdout.splitlines()[0])["history"]
     assert told["gaps"] == [], "an ordinary history gets no warning"
     assert [pool["basis"] for pool in told["pools"]] == ["officers"] * 2
 
@@ -103,7 +108,7 @@ class Page(HTMLParser):
 def test_the_page_has_the_whole_report_and_names_stay_text(story, tmp_path):
     arguments = (story.lost, story.recovered, *officer_options(story.first, tmp_path), "--key", "root")
     result = verify(*arguments, "--html", "report.html", cwd=tmp_path)
-    assert result.returncode == 0, result.stderr
+    assert result.returncode == 5, result.stderr
     content = (tmp_path / "report.html").read_text()
     page = Page(content)
     assert not page.tags & {"script", "link", "img", "a"}
@@ -119,9 +124,21 @@ def test_the_page_has_the_whole_report_and_names_stay_text(story, tmp_path):
     assert {line for line in lines if line.isprintable()} <= set(page.text)
 
     (printed,) = (line for line in page.text if line.startswith("mhsm audit verify"))
-    assert mhsm(*shlex.split(printed)[1:], cwd=tmp_path).stdout == result.stdout
+    assert forked_cli.run(shlex.split(printed)[1:], tmp_path).stdout == result.stdout
     assert verify(*arguments, "--html", "report.html", cwd=tmp_path).returncode == 1
     assert (tmp_path / "report.html").read_text() == content
+
+
+def test_the_command_succeeds_only_if_nothing_needs_attention(story, tmp_path):
+    trusted = officer_options(story.first, tmp_path)
+    seen = set()
+    for source, recovered in itertools.product([story.before_backup, story.lost], [[], [story.repaired]]):
+        paths = [source, *recovered]
+        first, *_ = report.write(tell(paths, anchors(story.first))).sections
+        exit_code, is_ok, _ = outcome(verify(*paths, *trusted, "--json", cwd=tmp_path))
+        assert (exit_code == 0) == is_ok == (first.title != "Needs attention")
+        seen.add(exit_code)
+    assert seen == {0, 5}
 
 
 def test_a_repeated_revocation_no_longer_needs_attention(story):
@@ -183,7 +200,8 @@ def test_partial_exports_of_one_pool_complete_each_other(story, tmp_path):
 def test_an_anchor_is_compared_with_the_newest_export_of_its_pool(story, tmp_path):
     options = ("--anchor", story.backup / "manifest.json", *officer_options(story.first, tmp_path))
     for order in itertools.permutations([story.before_backup, story.lost]):
-        assert verify(*order, story.recovered, *options, cwd=tmp_path).returncode == 0
+        result = verify(*order, story.recovered, *options, "--json", cwd=tmp_path)
+        assert outcome(result) == (5, False, "NEEDS_ATTENTION")
     assert verify(story.recovered, *options, cwd=tmp_path).returncode == 1
 
 
