@@ -61,7 +61,7 @@ def run_command(name: str, create: Callable[..., Scenario], arguments: argparse.
             disposition = "is kept" if arguments.keep else "is deleted"
             print(f"{name}: {scenario.interruption_message}; {directory} {disposition}", file=sys.stderr)
             return _INTERRUPTED
-        except (RuntimeError, MHSMError) as error:
+        except (RuntimeError, TimeoutError, MHSMError) as error:
             print(f"{name}: {error} (seed {seed})", file=sys.stderr)
             summary = scenario.failure_summary()
     print(json.dumps(summary))
