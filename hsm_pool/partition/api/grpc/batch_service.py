@@ -11,11 +11,13 @@ from functools import partial
 from typing import Any
 
 from hsm_pool import limits
+from hsm_pool.common import call_ids
 from hsm_pool.common.process.threads import WorkerPool
 from hsm_pool.errors import InvalidField, PayloadTooLarge
 from hsm_pool.partition.api.grpc import denied_targets
 from hsm_pool.partition.api.grpc.errors import error_status
 from hsm_pool.partition.api.grpc.injected_faults import check_delivery, resource_of
+from hsm_pool.partition.api.grpc.interceptor import GrpcCall
 from hsm_pool.partition.api.grpc.key_service import KeyService
 from hsm_pool.partition.api.grpc.secret_service import SecretService
 from hsm_pool.partition.core.model import Fault
@@ -46,7 +48,9 @@ class BatchService:
     def close(self) -> None:
         self._writers.shutdown(wait=False, cancel_futures=True)
 
-    def BatchWrite(self, request: batch_pb2.BatchWriteRequest, call: Call) -> batch_pb2.BatchWriteResponse:
+    def BatchWrite(
+        self, request: batch_pb2.BatchWriteRequest, call: GrpcCall
+    ) -> batch_pb2.BatchWriteResponse:
         writes = request.writes
         call.record.items = len(writes)
         if len(writes) > limits.BATCH_WRITES_MAX:
@@ -54,16 +58,19 @@ class BatchService:
             raise PayloadTooLarge(message, field="writes")
         if not all(write.HasField("request") for write in writes):
             raise InvalidField(f"each write must set one of {', '.join(self._methods)}", field="writes")
-        return batch_pb2.BatchWriteResponse(results=list(self._writers.map(partial(self._run, call), writes)))
+        call_id = call_ids.find(call.context.invocation_metadata()) if self._faults else ""
+        write_ids = [call_id and f"{call_id}/{position}" for position in range(len(writes))]
+        results = self._writers.map(partial(self._run, call), writes, write_ids)
+        return batch_pb2.BatchWriteResponse(results=list(results))
 
-    def _run(self, batch: Call, write: batch_pb2.Write) -> batch_pb2.WriteResult:
+    def _run(self, batch: Call, write: batch_pb2.Write, call_id: str) -> batch_pb2.WriteResult:
         field = str(write.WhichOneof("request"))
         (method, handle), request = self._methods[field], getattr(write, field)
 
         def handler(call: Call) -> tuple[Any, Fault | None]:
             call.deadline.require_caller()
             if self._faults:
-                self._faults.inject(call, partial(resource_of, request))
+                self._faults.inject(call, partial(resource_of, request), call_id=call_id)
             return handle(request, call), call.record.fault
 
         deadline = Deadline(batch.deadline.at, is_caller_waiting=batch.deadline.is_caller_waiting)

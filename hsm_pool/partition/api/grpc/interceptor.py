@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import grpc
 
-from hsm_pool.common import fault_exemption
+from hsm_pool.common import call_ids, fault_exemption
 from hsm_pool.partition.api.grpc import denied_targets
 from hsm_pool.partition.api.grpc.call_streams import STREAM_CALLS, CallStreams
 from hsm_pool.partition.api.grpc.errors import final_status
@@ -69,7 +69,8 @@ class _UnaryCall:
         request = self.parsed()
         if self.faults and fault_exemption.METADATA not in self.context.invocation_metadata():
             call.record.has_no_deadline = _call_deadline(self.context).remaining() > _ENDLESS_SECONDS
-            self.faults.inject(call, partial(resource_of, request))
+            call_id = call_ids.find(self.context.invocation_metadata())
+            self.faults.inject(call, partial(resource_of, request), call_id=call_id)
             self.fault = call.record.fault
         grpc_call = GrpcCall(call.identity, call.rule, call.record, call.deadline, self.context)
         response = self.handle(request, grpc_call)
