@@ -234,7 +234,5 @@ class Route:
     operation: str
     """The key of this operation in the operations table."""
     handle: Callable[[RestCall], Response]
-    inline: bool = False
-    """Whether the handler usually does not block, so that it can run on the event loop thread."""
     get_changes_state: bool = False
     """Whether this is a GET with a side effect, which HEAD must not trigger."""

@@ -36,6 +36,7 @@ from hsm_pool.partition.deadline import Deadline, WouldBlock
 from hsm_pool.partition.observability.calls import HTTP, CallObserver
 from hsm_pool.partition.services.pipeline.bearer_tokens import BearerAuthenticator
 from hsm_pool.partition.services.pipeline.call import Call
+from hsm_pool.partition.services.pipeline.operations import SHORT_METHODS
 from hsm_pool.partition.services.pipeline.pipeline import IncomingRequest, RequestPipeline
 from hsm_pool.partition.services.testing.fault_injector import FaultInjector
 from hsm_pool.partition.tokens.audiences import service_for
@@ -114,7 +115,7 @@ class RestDispatcher:
                 return _plain_error(
                     405, "MethodNotAllowed", "the HTTP method is not allowed for this path", Allow=allow
                 )
-            if not route.inline:
+            if route.operation not in SHORT_METHODS:
                 deadline.may_block()
             method = route.operation
             observed = self._observer.begin(method, request.headers.items, HTTP)

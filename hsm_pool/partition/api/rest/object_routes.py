@@ -56,17 +56,9 @@ class ObjectRoutes(ABC):
     ) -> Document | None:
         """Build the JSON for one object in a list response, or return None to leave the object out."""
 
-    def _route(
-        self,
-        method: str,
-        path: str,
-        operation: str,
-        handle: Callable[[RestCall], Response],
-        *,
-        inline: bool = False,
-    ) -> Route:
+    def _route(self, method: str, path: str, operation: str, handle: Callable[[RestCall], Response]) -> Route:
         service = f"/mhsm.{self._kind.value}.v1.{self._kind.noun.title()}Service/"
-        return Route(method, path, service + operation, handle, inline)
+        return Route(method, path, service + operation, handle)
 
     def _named(self, request: RestCall) -> ObjectReference:
         return request.select_object(self._kind)

@@ -34,7 +34,7 @@ class SecretRoutes(ObjectRoutes):
         return (
             *super().routes(),
             self._route("PUT", _SECRET, "SetSecret", self._set),
-            *(self._route("GET", path, "GetSecret", self._get, inline=True) for path in (_SECRET, _VERSION)),
+            *(self._route("GET", path, "GetSecret", self._get) for path in (_SECRET, _VERSION)),
             *(self._route("PATCH", path, "UpdateSecret", self._update) for path in (_SECRET, _VERSION)),
         )
 

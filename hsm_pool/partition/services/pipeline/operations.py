@@ -453,6 +453,12 @@ _ROWS: tuple[Rule, ...] = (
 OPERATIONS: Final = {rule.method: rule for rule in _ROWS}
 """The rule for every method, by full method name."""
 
+_SHORT: Final = frozenset({*limits.STREAMED_METHODS, "GetRandomBytes", "GetKey", "GetSecret"})
+SHORT_METHODS: Final = frozenset(method for method in OPERATIONS if method.rpartition("/")[2] in _SHORT)
+"""The methods whose calls share a thread with others. They usually take well under a millisecond, and call
+``Deadline.may_block`` before anything longer, and before they have any effect.
+"""
+
 _VAULT_PACKAGES: Final = ("keys", "crypto", "secrets", "certificates", "vaults", "resources")
 _DURING_FAILOVER: Final = frozenset(
     {

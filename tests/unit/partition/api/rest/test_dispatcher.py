@@ -51,7 +51,7 @@ def _raise(error: Exception) -> Callable[[RestCall], Response]:
 ROUTES = (
     Route("GET", "/echo", FREE, lambda call: Response({"url": call.url("/x", n=1), "n": call.number("n")})),
     Route("POST", "/echo", FREE, lambda call: Response(call.body(), 202, {"Retry-After": "1"})),
-    Route("GET", "/brief", FREE, lambda call: Response({"path": call.path}), inline=True),
+    Route("GET", "/brief", FREE, lambda call: Response({"path": call.path})),
     Route(
         "GET", "/page", FREE, lambda call: call.page("/page", [{"wanted": call.parameter("$filter")}], "last")
     ),
@@ -193,8 +193,11 @@ def test_success_and_error_are_audited_with_the_request_id(client: Client, tmp_p
         assert last["identity"].startswith("token/")
 
 
-def test_inline_response_is_audited_before_it_is_sent(client: Client, tmp_path: Path, log: AuditLog) -> None:
+def test_inline_response_is_audited_before_it_is_sent(
+    client: Client, tmp_path: Path, log: AuditLog, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """G7: a batch is audited before any response is sent; if that fails, an error replaces them."""
+    monkeypatch.setattr("hsm_pool.partition.api.rest.dispatcher.SHORT_METHODS", {FREE})
     headers = {"authorization": f"Bearer {client.token}", "host": "localhost"}
     request = HttpRequest("GET", "/brief?api-version=7.5", headers, b"", "127.0.0.1")
     for _ in range(2):  # caches the issuer's keys and the token
