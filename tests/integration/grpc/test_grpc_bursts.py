@@ -7,6 +7,7 @@ import threading
 from collections import Counter
 from concurrent.futures import Future
 from contextlib import ExitStack, contextmanager
+from types import SimpleNamespace
 
 import grpc
 import pytest
@@ -115,6 +116,16 @@ def test_a_call_whose_thread_cannot_start_is_overloaded():
         release.set()
         assert reason(first) == "OK"
         until(lambda: reason(method.future(b"", timeout=SECONDS)) == "OK", SECONDS, "a free thread")
+
+
+@pytest.mark.parametrize(
+    ("method", "is_short"), [(RANDOM, True), ("/mhsm.keys.v1.KeyService/ListKeys", False)]
+)
+def test_only_short_methods_run_in_the_lane(method, is_short):
+    backlog = Backlog(2, 8)
+    backlog.intercept_service(lambda _: None, SimpleNamespace(method=method))
+    assert submit(backlog, backlog.lane.has_current_thread).result(SECONDS) is is_short
+    backlog.shutdown()
 
 
 def test_a_thread_survives_a_call_that_raises():

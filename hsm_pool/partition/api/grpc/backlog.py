@@ -17,6 +17,8 @@ from hsm_pool import limits
 from hsm_pool.common.process.threads import NO_THREAD, WorkerPool
 from hsm_pool.errors import Overloaded
 from hsm_pool.partition.api.grpc.errors import final_status
+from hsm_pool.partition.api.grpc.lane import Lane
+from hsm_pool.partition.services.pipeline.operations import SHORT_METHODS
 
 _DONE: Future[None] = Future()
 """Returned for every call. gRPC uses a call's future only to enforce ``maximum_concurrent_rpcs``."""
@@ -26,20 +28,24 @@ _DONE.set_result(None)
 class Backlog(WorkerPool, grpc.ServerInterceptor):
     """Limits the number of unfinished calls on a gRPC server, and rejects the rest as OVERLOADED.
 
-    Pass the same object to the server as its executor and as its first interceptor.
+    Pass the same object to the server as its executor and as its first interceptor. Calls of short methods
+    share a :class:`~hsm_pool.partition.api.grpc.lane.Lane`, and each other call gets its own thread.
     """
 
     def __init__(self, threads: int, calls_max: int) -> None:
         super().__init__(threads, "call")
         self._calls_max = calls_max
+        self.lane = Lane(self.execute)
+        self._is_short = False
 
     def intercept_service(self, continuation: Any, handler_call_details: Any) -> Any:
         """Return the method's handler, or one that rejects the call if it cannot wait or get a thread.
 
-        The count of unfinished calls is up to date here, because gRPC submits each call to the executor
-        before it intercepts the next one.
+        gRPC submits each call to the executor before it intercepts the next one. So the count of unfinished
+        calls is up to date here, and the next call of :meth:`submit` belongs to this method.
         """
-        if self.unfinished >= self._calls_max:
+        self._is_short = handler_call_details.method in SHORT_METHODS
+        if self.unfinished + len(self.lane.waiting) >= self._calls_max:
             return _BACKLOG_FULL
         if not self.prepare_thread():
             return _OUT_OF_THREADS
@@ -55,8 +61,15 @@ class Backlog(WorkerPool, grpc.ServerInterceptor):
             with suppress(Exception):  # gRPC reports errors itself, and never reads them from the future
                 function(*arguments, **named)
 
-        self.execute(task)
+        if self._is_short:
+            self.lane.add(task)
+        else:
+            self.execute(task)
         return _DONE
+
+    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
+        self.lane.close()
+        super().shutdown(wait, cancel_futures=cancel_futures)
 
 
 class _Inline(ThreadPoolExecutor):

@@ -19,6 +19,7 @@ from hsm_pool.partition.api.grpc import denied_targets
 from hsm_pool.partition.api.grpc.call_streams import STREAM_CALLS, CallStreams
 from hsm_pool.partition.api.grpc.errors import final_status
 from hsm_pool.partition.api.grpc.injected_faults import check_delivery, resource_of
+from hsm_pool.partition.api.grpc.lane import Lane
 from hsm_pool.partition.api.grpc.requests import RequestReader, parse_request
 from hsm_pool.partition.api.grpc.responses import UnreadResponses
 from hsm_pool.partition.audit.record import caller_address
@@ -32,6 +33,8 @@ from hsm_pool.partition.services.testing.fault_injector import FaultInjector
 
 _ENDLESS_SECONDS: Final = 365 * 86_400
 """gRPC reports a missing deadline as one in the distant future."""
+_SHORT_REQUEST_BYTES_MAX: Final = 2048
+"""A larger request, such as a batch of 64 digests, leaves the lane before it is parsed."""
 
 
 @dataclass(slots=True, eq=False)
@@ -53,6 +56,7 @@ class _UnaryCall:
     handle: Callable[[Any, GrpcCall], Any]
     parse: Callable[[bytes], Any]
     faults: FaultInjector | None
+    lane: Lane | None
     data: bytes = b""
     fault: Fault | None = None
 
@@ -61,6 +65,16 @@ class _UnaryCall:
 
     def read(self) -> None:
         self.data = self.reader.read(self.principal, self.messages, self.context)
+
+    def inline_deadline(self, deadline: Deadline) -> Deadline | None:
+        lane = self.lane
+        if lane and len(self.data) <= _SHORT_REQUEST_BYTES_MAX and lane.has_current_thread():
+            return Deadline(deadline.at, inline=True, alone=not lane.waiting)
+        return None
+
+    def release_thread(self) -> None:
+        if self.lane:
+            self.lane.leave()
 
     def parsed(self) -> Any:
         return parse_request(self.data, self.parse)
@@ -88,8 +102,9 @@ class PipelineInterceptor(grpc.ServerInterceptor):
     """Authenticates each call on one listener and passes it to the request pipeline.
 
     ``rate_limit`` is called before the pipeline runs, and raises an exception to reject the call. With
-    ``bare_errors``, errors carry only their status code. Only the client listeners have ``call_streams``, and
-    only those of a testing pool have ``faults``. ``on_call`` receives each call's peer and principal.
+    ``bare_errors``, errors carry only their status code. Only the client listeners have ``call_streams`` and
+    a ``lane``, and only those of a testing pool have ``faults``. ``on_call`` receives each call's peer and
+    principal.
     """
 
     def __init__(
@@ -104,9 +119,11 @@ class PipelineInterceptor(grpc.ServerInterceptor):
         bare_errors: bool = False,
         faults: FaultInjector | None = None,
         call_streams: CallStreams | None = None,
+        lane: Lane | None = None,
         on_call: Callable[[str, str], None] = lambda _peer, _principal: None,
     ) -> None:
         self._on_call = on_call
+        self._lane = lane
         self._pipeline = pipeline
         self._identify = identify
         self._observer = observer
@@ -164,7 +181,15 @@ class PipelineInterceptor(grpc.ServerInterceptor):
                 request = self._authenticate(context, method)
                 principal = request.caller.uri
                 unary = _UnaryCall(
-                    self._reader, self._responses, principal, messages, context, handle, parse, self._faults
+                    self._reader,
+                    self._responses,
+                    principal,
+                    messages,
+                    context,
+                    handle,
+                    parse,
+                    self._faults,
+                    self._lane,
                 )
                 request.record_target = partial(denied_targets.record_target, method, unary.parsed)
                 response = self._pipeline.execute(request, unary.run, body=unary)

@@ -369,7 +369,7 @@ def _server(
         root_certificates=Path(identity.ca_file).read_bytes() if client_certificates else None,
         require_client_auth=client_certificates,
     )
-    interceptor = create_interceptor(on_call=connections.observe_call)
+    interceptor = create_interceptor(on_call=connections.observe_call, lane=backlog.lane if backlog else None)
     # A node agent's long poll occupies one of the reserved threads.
     workers = backlog or WorkerPool(_INTERNAL_THREADS, "call", reserved=2)
     server = grpc.server(

@@ -227,7 +227,7 @@ class Crypto:
             _check_batch(payload, len(items))
             record.key_version, record.algorithm = version.version_id, algorithm.name
             record.items = len(items)
-            if operation in _PRIVATE and payload.key_type in _SLOW and not _is_short(call, payload):
+            if operation in _PRIVATE and payload.key_type in _SLOW and not _is_short(call, payload, items):
                 call.deadline.may_block()
             key = serving.load_key(version)
             results: list[O] = []
@@ -257,8 +257,9 @@ def _is_valid(verify: Callable[..., None], key: LoadedKey, algorithm: Algorithm,
     return True
 
 
-def _is_short(call: Call, payload: KeyPayload) -> bool:
-    return call.deadline.alone and payload.key_type is KeyType.RSA and payload.size_bits <= _SHORT_BITS
+def _is_short(call: Call, payload: KeyPayload, items: Batch[I]) -> bool:
+    is_small = payload.key_type is KeyType.RSA and payload.size_bits <= _SHORT_BITS
+    return call.deadline.alone and is_small and len(items) == 1
 
 
 def _check_batch(payload: KeyPayload, count: int) -> None:

@@ -89,6 +89,12 @@ class UnreadBody(Protocol):
         The call does not count against the concurrency limit yet, so a slow client delays no other call.
         """
 
+    def inline_deadline(self, deadline: Deadline) -> Deadline | None:
+        """Return the deadline for running the received call inline, or None if it must be queued."""
+
+    def release_thread(self) -> None:
+        """Stop sharing the current thread with other calls, because this call may block."""
+
 
 class MessageExecutor(Protocol):
     """A function that runs one message of an open gRPC stream through the request pipeline."""
@@ -157,10 +163,12 @@ class RequestPipeline:
         record = self._new_record(request, rule)
         try:
             call = self._authorize(request, rule, record)
-            if request.deadline.inline and self._queues is not None:
-                response = self._run_inline(call, handler, self._queues)
+            if body is not None:
+                response = self._receive_and_run(call, handler, body)
+            elif request.deadline.inline and self._queues is not None:
+                response = self._run_inline(call, handler, self._queues, checks_early=not call.rule.scoped)
             else:
-                response = self._run_queued(call, handler, body)
+                response = self._run_queued(call, handler, None)
             self._audit_success(call, audit_batch)
         except Exception as error:
             if request.deadline.inline and isinstance(error, WouldBlock):
@@ -242,17 +250,28 @@ class RequestPipeline:
         call.management = request.management
         return call
 
+    def _receive_and_run(self, call: Call, handler: Callable[[Call], R], body: UnreadBody) -> R:
+        """Run a call inline if its API allows that. If it would block, start it again in the queue."""
+        queues, deadline, vault = self._queues, call.deadline, call.vault
+        body.check_capacity()
+        if queues is not None:
+            queues.check(call.identity.uri, call.rule.load)
+        body.read()
+        if queues is not None and (inline := body.inline_deadline(deadline)):
+            call.deadline = inline
+            try:
+                return self._run_inline(call, handler, queues, checks_early=True)
+            except WouldBlock:
+                call.deadline, call.vault = deadline, vault
+        body.release_thread()
+        return self._run_queued(call, handler, body)
+
     def _run_queued(self, call: Call, handler: Callable[[Call], R], body: UnreadBody | None) -> R:
         principal = call.identity.uri
         rule = call.rule
         deadline = call.deadline
         queues = self._queues
         queue_deadline = _queue_deadline(deadline)
-        if body is not None:
-            body.check_capacity()
-            if queues is not None:
-                queues.check(principal, rule.load)
-            body.read()
         slot = queues.slot(principal, rule.load, queue_deadline) if queues else nullcontext(queue_deadline)
         with slot as admitted:
             call.deadline = admitted
@@ -265,29 +284,31 @@ class RequestPipeline:
             call.deadline = _operation_deadline(rule, deadline, admitted)
             return _handle(call, handler)
 
-    def _run_inline(self, call: Call, handler: Callable[[Call], R], queues: CallQueues) -> R:
+    def _run_inline(
+        self, call: Call, handler: Callable[[Call], R], queues: CallQueues, *, checks_early: bool
+    ) -> R:
         """Run a non-blocking call directly on the current thread, without queuing it.
 
         The call runs only if the partition is below its concurrency limit, but it is not counted against that
         limit while it runs.
 
-        An operation on a specific scope, such as a key, checks the caller's roles itself, so this method
-        skips the usual early role check. However, the operation may reject the request as invalid before it
-        checks the roles. In that case this method checks them, so that an unauthorized caller gets a
-        permission error instead of the validation error.
+        An operation on a specific scope, such as a key, checks the caller's roles itself, so it needs no
+        early role check. However, it may reject the request as invalid before it checks the roles. In that
+        case this method checks them, so that an unauthorized caller gets a permission error instead of the
+        validation error.
         """
         principal = call.identity.uri
         rule = call.rule
         queues.begin_inline(principal, rule.load)
         began = boot_time()
         try:
-            if rule.actions and not rule.scoped:
+            if rule.actions and checks_early:
                 self._check_roles(call)
             if call.identity.is_provisional:
                 self._check_provisional(call)
             return handler(call)
         except RequestError:
-            if rule.scoped:
+            if not checks_early:
                 self._check_roles(call)
             raise
         finally:
@@ -353,7 +374,7 @@ def _handle(call: Call, handler: Callable[[Call], R]) -> R:
 
 
 def _queue_deadline(deadline: Deadline) -> Deadline:
-    """Return the deadline for reading a request, waiting in the call queue and checking roles."""
+    """Return the deadline for waiting in the call queue and checking roles."""
     at = min(deadline.at, boot_time() + limits.MUTATION_SECONDS_MAX)
     return Deadline(at, None, deadline.inline, is_caller_waiting=deadline.is_caller_waiting)
 

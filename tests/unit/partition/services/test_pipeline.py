@@ -7,6 +7,7 @@ import math
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -32,7 +33,7 @@ SIGN = "/mhsm.crypto.v1.CryptoService/Sign"
 RANDOM = "/mhsm.crypto.v1.CryptoService/GetRandomBytes"
 STREAM = "/mhsm.crypto.v1.CryptoService/StreamOperations"
 CALLER = Caller("spiffe://pool/client/one", Kind.CLIENT, principals=("client/one",))
-STEPS = ["log", "capacity", "queue", "read", "slot", "capacity", "roles", "handler", "audit"]
+STEPS = ["log", "capacity", "queue", "read", "release", "slot", "capacity", "roles", "handler", "audit"]
 
 
 def request(method: str = SIGN, *, inline: bool = False) -> IncomingRequest:
@@ -45,6 +46,7 @@ class Probe:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self.steps: list[str] = []
+        self.is_in_lane = self.blocks = False
         self.errors: dict[str, Exception] = {}
         self.log = AuditLog(directory, "spiffe://pool/partition/0", 0)
         self.queues = CallQueues()
@@ -76,7 +78,15 @@ class Probe:
     def read(self) -> None:
         self._step("read")
 
-    def handler(self, _: Call) -> str:
+    def inline_deadline(self, deadline: Deadline) -> Deadline | None:
+        return deadline._replace(inline=True) if self.is_in_lane else None
+
+    def release_thread(self) -> None:
+        self._step("release")
+
+    def handler(self, call: Call) -> str:
+        if self.blocks:
+            call.deadline.may_block()
         self._step("handler")
         return "response"
 
@@ -111,6 +121,31 @@ def test_a_failed_step_skips_the_rest_and_is_audited(probe: Probe, step: str) ->
     assert probe.steps == [*STEPS[: STEPS.index(step) + 1], "audit"]
     assert probe.audited() == ["RESOURCE_EXHAUSTED"]
     assert probe.queues.counts(Load.OPERATION)[0] == 0
+
+
+@pytest.mark.parametrize(
+    ("obstacle", "steps"),
+    [
+        ("", ["roles", "handler", "audit"]),
+        ("a wait", ["roles", *STEPS[4:]]),
+        ("a full queue", STEPS[4:]),
+    ],
+)
+def test_a_call_in_the_lane_is_read_run_and_audited_once(
+    probe: Probe, obstacle: str, steps: list[str]
+) -> None:
+    probe.is_in_lane, probe.blocks = True, obstacle == "a wait"
+    if obstacle == "a full queue":
+        probe.queues.begin_inline = Mock(side_effect=WouldBlock)
+    assert probe.pipeline.execute(request(), probe.handler, body=probe) == "response"
+    assert probe.steps == [*STEPS[:4], *steps]
+    assert probe.audited() == ["OK"]
+
+
+def test_a_call_in_the_lane_is_denied_before_it_is_parsed(probe: Probe) -> None:
+    probe.is_in_lane, probe.errors["roles"] = True, PermissionDenied("no role")
+    assert probe.error_of(request()) is probe.errors["roles"]
+    assert "handler" not in probe.steps
 
 
 def test_an_unknown_method_is_denied_before_its_body_is_read(probe: Probe) -> None:
