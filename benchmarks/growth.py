@@ -87,6 +87,14 @@ def _fill(pool: BenchmarkPool, size: Size) -> None:
     pool.mhsm("up")
 
 
+def _listing(pool: BenchmarkPool) -> _Figures:
+    """A partition decrypts each key when it is first read, so a later listing there is faster."""
+    with pool.client(partition=0) as client:
+        client.get_key("growth-0")  # opens the connection
+        yield "list all keys after a start, ms", 1000 * _seconds(lambda: list(client.list_keys()))
+        yield "list all keys again, ms", 1000 * _median_seconds(lambda: list(client.list_keys()))
+
+
 def _calls(pool: BenchmarkPool) -> _Figures:
     with pool.client() as client:
         names = [key.name for key in itertools.islice(client.list_keys(), _CALLS)]
@@ -94,7 +102,6 @@ def _calls(pool: BenchmarkPool) -> _Figures:
         yield "ES256 signature, ms", 1000 * sign
         update = median(_seconds(partial(client.update_key, name, tags={"grown": "yes"})) for name in names)
         yield "key update, ms", 1000 * update
-        yield "list all keys, ms", 1000 * _median_seconds(lambda: list(client.list_keys()))
 
 
 def _audit(pool: BenchmarkPool) -> _Figures:
@@ -145,7 +152,7 @@ def _patch(pool: BenchmarkPool) -> _Figures:
     yield "patch all partitions, s", _seconds(partial(pool.run, "fabric", "patch", "1"))
 
 
-_STEPS = (_calls, _audit, _footprint, _restarts, _backup, _patch)
+_STEPS = (_listing, _calls, _audit, _footprint, _restarts, _backup, _patch)
 
 
 def _seconds(call: Callable[[], object]) -> float:
