@@ -7,12 +7,16 @@ import json
 import os
 import shlex
 import signal
+import struct
 import subprocess
 import sys
 from collections.abc import Callable
+from dataclasses import replace
 from functools import cached_property
 from pathlib import Path
 from typing import Any
+
+from google.protobuf.message import Message
 
 from benchmarks.processor_time import cpu_seconds
 from benchmarks.request import Request
@@ -62,14 +66,32 @@ class BenchmarkPool(AttendedPool):
         """Return a function that builds a request to the pool's URL from a path and a JSON body."""
         rest = self.connection.rest
         assert rest is not None
-        token = tokens.development_token(self.connection, development_client.NAME)["access_token"]
-        headers = (f"Authorization: Bearer {token}", "Content-Type: application/json")
+        headers = (self._authorization(), "Content-Type: application/json")
 
         def request(path: str, content: dict[str, Any]) -> Request:
             body = json.dumps(content).encode()
             return Request(f"{rest.url}/{path}?api-version=2026-04-01", headers, rest.ca_file, body)
 
         return request
+
+    def grpc_request(self, method: str, message: Message, partitions: int, *, with_token: bool) -> Request:
+        """Return a unary call to the first ``partitions``, with a token or else a client certificate."""
+        connection = self.connection
+        url, *other_urls = (
+            f"https://{entry.token_endpoint if with_token else entry.endpoint}{method}"
+            for entry in connection.partitions[:partitions]
+        )
+        data = message.SerializeToString()
+        body = struct.pack(">?I", False, len(data)) + data  # not compressed
+        headers = ("Content-Type: application/grpc", "TE: trailers")
+        request = Request(url, headers, connection.client_ca_file, body, True, other_urls=tuple(other_urls))
+        if with_token:
+            return replace(request, headers=(*headers, self._authorization()))
+        return replace(request, client_identity=connection.clients["application"])
+
+    def _authorization(self) -> str:
+        token = tokens.development_token(self.connection, development_client.NAME)["access_token"]
+        return f"Authorization: Bearer {token}"
 
     def partition_cpu_seconds(self) -> float:
         """Return the processor time that the three partition processes have used so far."""

@@ -15,12 +15,12 @@ from typing import Any
 
 from benchmarks import footprint, start_costs
 from benchmarks.bench_pool import BenchmarkPool
-from benchmarks.operations import ES256, OPERATIONS, create_keys, rest_request
+from benchmarks.operations import ES256, OPERATIONS, create_keys, grpc_loads, rest_request
 from benchmarks.sender import Sender
 from benchmarks.summaries import Measurement, alternate, interleave, summary
 from benchmarks.throughput import ClientProcesses, Task
 
-_RATE_GROUPS = ("unary", "rest")
+_RATE_GROUPS = ("grpc", "unary", "rest")
 GROUPS: tuple[str, ...] = (*_RATE_GROUPS, "start", "idle")
 
 _PACKAGES = ("hsm_pool", "fabric_controller", "security_domain", "proto/gen")
@@ -144,6 +144,10 @@ def _loads(
     for count in _REST_CONNECTIONS:
         found["rest", f"ES256 sign, REST, {count} connections"] = sender.warmed_up(
             rest_request(ES256, pool), count, pool.partition_cpu_seconds, warm_up, _TURN_SECONDS
+        )
+    for name, request, count in grpc_loads(pool):
+        found["grpc", name] = sender.warmed_up(
+            request, count, pool.partition_cpu_seconds, warm_up, _TURN_SECONDS
         )
     return found
 

@@ -16,7 +16,7 @@ from typing import Any
 
 from benchmarks import footprint, key_creation, vault
 from benchmarks.bench_pool import BenchmarkPool
-from benchmarks.operations import ES256, OPERATIONS, Mode, create_keys, rest_request
+from benchmarks.operations import ES256, OPERATIONS, Mode, create_keys, grpc_loads, rest_request
 from benchmarks.sender import Sender
 from benchmarks.summaries import Measurement, summary
 from benchmarks.throughput import ClientProcesses, Task
@@ -124,6 +124,15 @@ def _cryptography(
     samples: dict[tuple[str, str], list[tuple[float, float]]] = {}
     with ClientProcesses(pool, 1) as clients, Sender() as sender:
         measurements = _rest_measurements(plan, pool, vaults, sender)
+        for name, request, connections in grpc_loads(pool):
+            measurements[name, "pool"] = partial(
+                sender.measure,
+                request,
+                connections,
+                pool.partition_cpu_seconds,
+                plan.warm_up_seconds,
+                plan.seconds,
+            )
         for name, (mode, callers) in _GRPC_CLIENTS.items():
             task = Task(ES256.name, mode, plan.warm_up_seconds, plan.seconds, callers)
             measurements[f"{ES256.name}, gRPC, {name}", "pool"] = partial(clients.measure, task)

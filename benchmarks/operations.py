@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import hashlib
+import itertools
 import json
 import os
 import threading
@@ -59,6 +60,9 @@ OPERATIONS = {
     )
 }
 ES256 = OPERATIONS["ES256 sign"]
+_SIGN = "/mhsm.crypto.v1.CryptoService/Sign"
+_GRPC_LOADS = ((ES256, 1, 1), (ES256, 16, 1), (ES256, 15, 3), (OPERATIONS["PS256 sign"], 16, 1))
+"""An operation, the number of connections, and the number of partitions that they go to."""
 
 
 def create_keys(pool: Pool) -> None:
@@ -76,6 +80,23 @@ def rest_request(operation: Operation, pool: BenchmarkPool) -> Request:
     value = base64.urlsafe_b64encode(os.urandom(operation.input_bytes)).rstrip(b"=").decode()
     request = pool.rest_requests()
     return request(f"keys/{operation.key_id}/{action}", {"alg": operation.algorithm, "value": value})
+
+
+def grpc_loads(pool: BenchmarkPool) -> Iterator[tuple[str, Request, int]]:
+    """Yield the name, request and number of connections of each load of single gRPC calls."""
+    for (operation, connections, partitions), with_token in itertools.product(_GRPC_LOADS, (True, False)):
+        interface = f"gRPC with a {'token' if with_token else 'certificate'}"
+        yield (
+            f"{operation.name}, {interface}, connections: {connections}, partitions: {partitions}",
+            pool.grpc_request(_SIGN, _sign_request(operation), partitions, with_token=with_token),
+            connections,
+        )
+
+
+def _sign_request(operation: Operation) -> crypto_pb2.SignRequest:
+    return crypto_pb2.SignRequest(
+        name=f"keys/{operation.key_id}", algorithm=operation.algorithm, digests=[os.urandom(32)]
+    )
 
 
 def call_of(operation: Operation, mode: Mode, pool: Pool) -> Callable[[], int]:
@@ -106,9 +127,7 @@ def stock_channel(connection: Connection) -> grpc.Channel:
 def stub_call(operation: Operation, channel: grpc.Channel) -> Callable[[], int]:
     """Return a function that requests one signature in a unary call of the generated stub."""
     stub = crypto_pb2_grpc.CryptoServiceStub(channel)
-    request = crypto_pb2.SignRequest(
-        name=f"keys/{operation.key_id}", algorithm=operation.algorithm, digests=[os.urandom(32)]
-    )
+    request = _sign_request(operation)
     return lambda: len(stub.Sign(request, timeout=_CALL_SECONDS).signatures)
 
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from hsm_pool.client.connection import ClientIdentity
+
 
 @dataclass(frozen=True, slots=True)
 class Request:
@@ -13,3 +15,7 @@ class Request:
     headers: tuple[str, ...] = field(repr=False)
     ca_file: str
     body: bytes | None = None
+    is_grpc: bool = False
+    client_identity: ClientIdentity | None = None
+    other_urls: tuple[str, ...] = ()
+    """The connections are divided equally among ``url`` and these."""

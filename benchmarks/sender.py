@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import multiprocessing
 import time
 from collections.abc import Callable, Iterator
@@ -44,7 +45,7 @@ class Sender:
         """
         self._pipe.send((request, connections, seconds, keep_open))
         if not self._pipe.poll(_RESPONSE_SECONDS + seconds):
-            raise RuntimeError("the process that sends over REST does not respond")
+            raise RuntimeError("the process that sends the requests does not respond")
         responses: int | str = self._pipe.recv()
         if isinstance(responses, str):
             raise RuntimeError(responses)
@@ -92,8 +93,10 @@ def _serve(pipe: Pipe) -> None:
     while True:
         request, connections, seconds, keep_open = pipe.recv()
         multi.setopt(pycurl.M_MAXCONNECTS, connections)
+        multi.setopt(pycurl.M_PIPELINING, pycurl.PIPE_NOTHING)  # also with HTTP/2, one request at a time
+        urls = itertools.islice(itertools.cycle((request.url, *request.other_urls)), connections)
         try:
-            pipe.send(_drive(multi, [_handle(request) for _ in range(connections)], seconds))
+            pipe.send(_drive(multi, [_handle(request, url) for url in urls], seconds, request.is_grpc))
         except RuntimeError as error:
             pipe.send(str(error))
             keep_open = False
@@ -102,12 +105,15 @@ def _serve(pipe: Pipe) -> None:
             multi = pycurl.CurlMulti()
 
 
-def _handle(request: Request) -> pycurl.Curl:
+def _handle(request: Request, url: str) -> pycurl.Curl:
     handle = pycurl.Curl()
     for option, value in (
-        (pycurl.URL, request.url),
+        (pycurl.URL, url),
         (pycurl.HTTPHEADER, [*request.headers, "Expect:"]),
-        (pycurl.HTTP_VERSION, pycurl.CURL_HTTP_VERSION_1_1),
+        (
+            pycurl.HTTP_VERSION,
+            pycurl.CURL_HTTP_VERSION_2TLS if request.is_grpc else pycurl.CURL_HTTP_VERSION_1_1,
+        ),
         (pycurl.NOSIGNAL, 1),
         (pycurl.PROXY, ""),
         (pycurl.NOPROXY, ""),
@@ -116,12 +122,15 @@ def _handle(request: Request) -> pycurl.Curl:
         handle.setopt(option, value)
     if request.ca_file:
         handle.setopt(pycurl.CAINFO, request.ca_file)
+    if request.client_identity:
+        handle.setopt(pycurl.SSLCERT, request.client_identity.certificate_file)
+        handle.setopt(pycurl.SSLKEY, request.client_identity.key_file)
     if request.body is not None:
         handle.setopt(pycurl.POSTFIELDS, request.body)
     return handle
 
 
-def _drive(multi: pycurl.CurlMulti, handles: list[pycurl.Curl], seconds: float) -> int:
+def _drive(multi: pycurl.CurlMulti, handles: list[pycurl.Curl], seconds: float, is_grpc: bool) -> int:
     """Keep all handles busy; return how many requests succeeded.
 
     Raises:
@@ -138,6 +147,9 @@ def _drive(multi: pycurl.CurlMulti, handles: list[pycurl.Curl], seconds: float) 
         for handle in (*succeeded, *(one for one, *_ in failed)):
             if handle.getinfo(pycurl.RESPONSE_CODE) != _OK:
                 raise RuntimeError(f"a request failed with status {handle.getinfo(pycurl.RESPONSE_CODE)}")
+            # A failed unary call also has the status 200, but no message.
+            if is_grpc and not handle.getinfo(pycurl.SIZE_DOWNLOAD_T):
+                raise RuntimeError("a gRPC call failed")
             done += 1
             multi.remove_handle(handle)
             if time.monotonic() < until:
