@@ -2,8 +2,8 @@
 
 A call that is about to wait, or to compute for long, leaves the lane. It keeps its thread, and another thread
 takes its place. Some waits cannot be foreseen, such as for a request that the client withholds. So if the
-lane stalls or grows too long, its oldest calls get their own threads. The call queues then decide fairly which
-of those calls run.
+lane stalls or grows too long, its oldest calls get their own threads. The call queues then decide fairly
+which of those calls run.
 """
 
 from __future__ import annotations
