@@ -76,6 +76,8 @@ class Handovers:
         is_empty = partition.activation.stored_header() is None
         if is_empty:
             partition.follow_firmware(offer.firmware_version)
+            if partition.firmware.is_restarting:  # as the only holder of the keys, it would lose them
+                raise RegionState("this partition is restarting with the other region's firmware")
         elif partition.region().is_primary:
             raise RegionState("the primary region accepts a security domain only after it was lost")
         context = _context(is_empty=is_empty)

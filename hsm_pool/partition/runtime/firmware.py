@@ -89,6 +89,8 @@ class PartitionFirmware:
         self._own_policy = admission.last_valid_policy(Path(settings.admission_policy_file))
         self._clock = clock
         self._confirmed = True
+        self.is_restarting = False
+        """Whether :meth:`follow` has begun to end this process."""
         self._served_since: float | None = None
         self._lock = threading.Lock()
         self._reads = BoundedReads()
@@ -279,6 +281,7 @@ class PartitionFirmware:
         _log.warning(
             "firmware of a peer", version=version, reason="the pool runs a newer version; restarting"
         )
+        self.is_restarting = True
         os.kill(os.getpid(), signal.SIGTERM)
         return True
 
