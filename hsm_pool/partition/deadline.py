@@ -47,7 +47,7 @@ class Deadline(NamedTuple):
     inline: bool = False
     """Whether the call runs on a thread that must not block, such as the one that reads all connections."""
     alone: bool = False
-    """Whether no other request is waiting for that thread.
+    """Whether other requests do not depend on that thread: none is waiting, or they have further threads.
 
     If so, a call may do about a millisecond of work there, which costs less than moving it to a worker
     thread.

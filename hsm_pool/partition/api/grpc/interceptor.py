@@ -69,7 +69,7 @@ class _UnaryCall:
     def inline_deadline(self, deadline: Deadline) -> Deadline | None:
         lane = self.lane
         if lane and len(self.data) <= _SHORT_REQUEST_BYTES_MAX and lane.has_current_thread():
-            return Deadline(deadline.at, inline=True, alone=not lane.waiting)
+            return Deadline(deadline.at, inline=True, alone=True)
         return None
 
     def release_thread(self) -> None:

@@ -19,8 +19,8 @@ from hsm_pool import limits
 
 Task = Callable[[], None]
 
-THREADS: Final = 2
-"""While one thread waits for gRPC to deliver a request, the other can run a call."""
+THREADS: Final = limits.OPERATIONS_RUNNING_MAX * 3 // 4
+"""As many as one principal's queued calls may use, because RSA runs without the interpreter's lock."""
 _STALL_SECONDS: Final = 0.01
 _WAIT_SECONDS_MAX: Final = 0.25
 WAITING_MAX: Final = limits.CLIENT_CALLS_MAX // 2
