@@ -346,7 +346,9 @@ class AsyncPool(AsyncMethods):
         try:
             response = await _result_of(
                 method(
-                    call.request, timeout=real_clock.RpcTimeout(seconds), metadata=self._unary_metadata(call)
+                    call.request,
+                    timeout=real_clock.RpcTimeout(seconds),
+                    metadata=call.metadata(self._metadata()),
                 )
             )
         except grpc.RpcError as error:
@@ -360,9 +362,6 @@ class AsyncPool(AsyncMethods):
 
     def _metadata(self) -> Metadata:
         return self._tokens.metadata() if self._tokens else None
-
-    def _unary_metadata(self, call: Call[Any]) -> Metadata:
-        return (*(self._metadata() or ()), *call.metadata)
 
     def _record_error(self, error: MHSMError) -> None:
         self._certificate.explain(error)

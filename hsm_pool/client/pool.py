@@ -356,7 +356,7 @@ class Pool(Methods):
                 method,
                 call.request,
                 timeout=real_clock.RpcTimeout(seconds),
-                metadata=self._unary_metadata(call),
+                metadata=call.metadata(self._metadata()),
             ),
         )
 
@@ -371,7 +371,7 @@ class Pool(Methods):
             method.future,
             call.request,
             timeout=real_clock.RpcTimeout(step.seconds - waited),
-            metadata=self._unary_metadata(call),
+            metadata=call.metadata(self._metadata()),
         )
         pending.add_done_callback(lambda _: end(step.index))
         return pending
@@ -388,9 +388,6 @@ class Pool(Methods):
 
     def _metadata(self) -> Metadata:
         return self._tokens.metadata() if self._tokens else None
-
-    def _unary_metadata(self, call: Call[Any]) -> Metadata:
-        return (*(self._metadata() or ()), *call.metadata)
 
     def _record_error(self, error: MHSMError) -> None:
         self._certificate.explain(error)

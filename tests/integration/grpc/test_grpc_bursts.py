@@ -20,6 +20,7 @@ from hsm_pool.node.provisioning.grpc_settings import grpc_settings
 from hsm_pool.partition.api.grpc.backlog import Backlog
 from hsm_pool.partition.api.grpc.errors import final_status
 from hsm_pool.partition.api.grpc.server import _CLIENT_OPTIONS
+from hsm_pool.partition.services.pipeline.pipeline import RequestPipeline
 from tests.support.running_pool import until
 from tests.support.stock_grpc import FOUR_BYTES, OWN_CONNECTION, RANDOM, SECONDS, partition_channel, reason
 from tests.support.thread_limit import no_new_threads
@@ -126,6 +127,19 @@ def test_only_short_methods_run_in_the_lane(method, is_short):
     backlog.intercept_service(lambda _: None, SimpleNamespace(method=method))
     assert submit(backlog, backlog.lane.has_current_thread).result(SECONDS) is is_short
     backlog.shutdown()
+
+
+def test_a_partition_runs_a_short_call_in_the_lane(api_pool, monkeypatch):
+    methods, run_inline = [], RequestPipeline._run_inline
+
+    def recorded(pipeline, call, *arguments, **named):
+        methods.append(call.rule.method)
+        return run_inline(pipeline, call, *arguments, **named)
+
+    monkeypatch.setattr(RequestPipeline, "_run_inline", recorded)
+    with partition_channel(api_pool, 0) as channel:
+        channel.unary_unary(RANDOM)(FOUR_BYTES, timeout=SECONDS)
+    assert RANDOM in methods
 
 
 def test_a_thread_survives_a_call_that_raises():

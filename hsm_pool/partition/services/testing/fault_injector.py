@@ -88,11 +88,10 @@ class FaultInjector:
             return
         began = boot_time()
         replica = serving.replica
-        reset_id = faults.stored(replica.snapshot.state).reset_id
         target = object_id(vault, collection, name) if operation in fault_targets.OBJECT_OPERATIONS else None
 
         def was_reset() -> bool:
-            return faults.stored(replica.snapshot.state).reset_id != reset_id
+            return faults.stored(replica.snapshot.state).reset_id != stored.reset_id
 
         def wait(fault: Fault, seconds: float) -> bool:
             """Return True as soon as the delay must end early."""
