@@ -10,7 +10,6 @@ import os
 import threading
 from collections.abc import Callable
 from concurrent.futures import CancelledError, Future
-from concurrent.futures import TimeoutError as FutureTimeoutError
 from dataclasses import dataclass
 
 from cryptography.hazmat.primitives import serialization
@@ -29,9 +28,10 @@ from hsm_pool.common.keys.algorithms import (
 from hsm_pool.common.keys.key_kinds import enum_message
 from hsm_pool.common.process.threads import WorkerPool
 from hsm_pool.common.secret import SecretBytes
-from hsm_pool.errors import InvalidField, Overloaded
+from hsm_pool.errors import InvalidField, Overloaded, RequestLost
 from hsm_pool.partition.core.model import Curve, KeyPayload, KeyType
 from hsm_pool.partition.crypto.loaded_keys import MLDSAPrivateKey, MLKEMPrivateKey
+from hsm_pool.partition.deadline import Deadline
 from security_domain import key_loading, rsa_keys
 from security_domain.errors import UnreadableFile
 
@@ -40,6 +40,7 @@ _PRIME_ATTEMPTS_MAX = 200
 """Maximum attempts to find suitable primes. With exponent 3, the worst case, one pair in four fits."""
 _WORKERS = 2
 _WAITING_MAX = 32
+_WAIT_SECONDS_MIN = 0.1
 
 _Asymmetric = rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey | MLDSAPrivateKey | MLKEMPrivateKey
 
@@ -197,8 +198,8 @@ def _asymmetric(key: _Asymmetric) -> KeyMaterial:
 class KeyGenerator:
     """Generates keys. RSA keys are generated in worker threads, where the library releases the GIL.
 
-    A generation that outlasts its caller's timeout continues, and the next request for such a key takes it
-    over. Retries therefore make progress, even if each of them is shorter than a generation.
+    A generation that outlasts its caller continues, and the next request for such a key takes it over.
+    Retries therefore make progress, even if each of them is shorter than a generation.
     """
 
     def __init__(self) -> None:
@@ -214,7 +215,7 @@ class KeyGenerator:
         curve: Curve,
         size_bits: int,
         *,
-        timeout_seconds: float,
+        deadline: Deadline,
         public_exponent: int = 0,
     ) -> KeyMaterial:
         """Generate a key. A public exponent of 0 selects the default.
@@ -222,6 +223,7 @@ class KeyGenerator:
         Raises:
             InvalidField: The size, curve or exponent is not supported for the key type.
             Overloaded: Too many RSA keys are queued, generation timed out or the generator was closed.
+            RequestLost: The caller has left, so the key must not be stored.
         """
         if key_type is not KeyType.RSA:
             return generate(key_type, curve, size_bits, public_exponent)
@@ -229,12 +231,18 @@ class KeyGenerator:
         check_public_exponent(key_type, public_exponent)
         kind = size_bits, public_exponent or RSA_EXPONENT
         future = self._claim(kind) or self._start(*kind)
+        done = threading.Event()
+        future.add_done_callback(lambda _: done.set())
         try:
-            return future.result(timeout_seconds)
-        except FutureTimeoutError:
+            deadline.wait_with_caller(done.wait, max(_WAIT_SECONDS_MIN, deadline.remaining()))
+            if not done.is_set():
+                raise Overloaded("RSA key generation timed out")
+        except (RequestLost, Overloaded):
             if not future.cancel():
                 self._retain(kind, future)
-            raise Overloaded("RSA key generation timed out") from None
+            raise
+        try:
+            return future.result()
         except CancelledError:
             raise Overloaded("RSA key generation has been shut down on this partition") from None
 
@@ -264,7 +272,7 @@ class KeyGenerator:
         with self._lock:
             self._unclaimed.setdefault(kind, []).append(future)
 
-    def generate_like(self, key: KeyPayload, timeout_seconds: float) -> KeyMaterial:
+    def generate_like(self, key: KeyPayload, deadline: Deadline) -> KeyMaterial:
         """Generate a key with the same type, size, curve and public exponent as an existing version.
 
         Raises:
@@ -277,9 +285,7 @@ class KeyGenerator:
             # An imported key may have an exponent that generation does not support. Use the default then.
             exponent = public.public_numbers().e if public.public_numbers().e in RSA_EXPONENTS else 0
         size_bits = 0 if key.key_type is KeyType.EC else key.size_bits
-        return self.generate(
-            key.key_type, key.curve, size_bits, timeout_seconds=timeout_seconds, public_exponent=exponent
-        )
+        return self.generate(key.key_type, key.curve, size_bits, deadline=deadline, public_exponent=exponent)
 
     def close(self) -> None:
         """Stop the worker threads. Callers whose keys are still queued get Overloaded."""

@@ -29,6 +29,7 @@ from hsm_pool.partition.core.model import (
 )
 from hsm_pool.partition.core.objects.ids import ObjectId, ObjectKind
 from hsm_pool.partition.crypto.key_generation import KeyGenerator, KeyMaterial
+from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.pki import certificate_files, certificate_reading, pfx
 from hsm_pool.partition.pki import certificates as x509
 from hsm_pool.partition.pki.certificates import PrivateKey
@@ -153,11 +154,11 @@ def material_of(keys: PoolKeys, version: ObjectVersion, content: bytes = b"") ->
     return KeyMaterial(key.key_type, key.curve, key.size_bits, key.public_key_der, material)
 
 
-def new_material(generator: KeyGenerator, policy: CertificatePolicy, timeout_seconds: float) -> KeyMaterial:
+def new_material(generator: KeyGenerator, policy: CertificatePolicy, deadline: Deadline) -> KeyMaterial:
     """Generate the key that a policy specifies. Raise Overloaded if that times out."""
     props = policy.key_props
     size_bits = 0 if props.key_type is KeyType.EC else props.size_bits
-    return generator.generate(props.key_type, props.curve, size_bits, timeout_seconds=timeout_seconds)
+    return generator.generate(props.key_type, props.curve, size_bits, deadline=deadline)
 
 
 def reusable_material(
@@ -221,7 +222,7 @@ def renewal(
     newest: ObjectVersion,
     before: Sequence[ObjectVersion],
     now_ms: int,
-    timeout_seconds: float,
+    deadline: Deadline,
 ) -> StoreCertificate:
     """Build the command that renews a certificate. ``before`` has the key and secret of ``newest``.
 
@@ -233,7 +234,7 @@ def renewal(
     policy = certificate_policy.parse_json(key.certificate.policy)
     certificate_issuers.check_issuer(vault, policy.issuer.name)
     x509.check(policy)
-    material = reusable_material(keys, policy, before) or new_material(generator, policy, timeout_seconds)
+    material = reusable_material(keys, policy, before) or new_material(generator, policy, deadline)
     new = NewCertificate(
         key.object_id,
         policy,

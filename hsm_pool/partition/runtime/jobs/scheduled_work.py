@@ -61,14 +61,14 @@ _Renewable = tuple[VaultRecord, ObjectRecord, ObjectVersion, list[ObjectVersion]
 
 
 def rotation(
-    keys: PoolKeys, generator: KeyGenerator, newest: ObjectVersion, time_ms: int, timeout_seconds: float
+    keys: PoolKeys, generator: KeyGenerator, newest: ObjectVersion, time_ms: int, deadline: Deadline
 ) -> RotateKey:
     """Build the command that rotates a key to a new version of the same kind as ``newest``.
 
     Raises:
         Overloaded: Key generation timed out.
     """
-    material = generator.generate_like(newest.key, timeout_seconds)
+    material = generator.generate_like(newest.key, deadline)
     version_id = os.urandom(16).hex()
     return RotateKey(
         time_ms=time_ms,
@@ -282,7 +282,7 @@ class DueWork(PeriodicJob):
             if newest.version_id not in commands:
                 keys = self._replica.snapshot.keys
                 commands[newest.version_id] = rotation(
-                    keys, self._generator, newest, now_ms, _ROTATION_SECONDS
+                    keys, self._generator, newest, now_ms, Deadline.after(_ROTATION_SECONDS)
                 )
             command = commands[newest.version_id]
             return self._mutation(command, "KeyRotateIfDue", object_id, command.version_id)
@@ -299,7 +299,8 @@ class DueWork(PeriodicJob):
 
         def prepare(found: _Renewable) -> Mutation:
             keys = self._replica.snapshot.keys
-            command = certificate_creation.renewal(keys, self._generator, *found, now_ms, _ROTATION_SECONDS)
+            deadline = Deadline.after(_ROTATION_SECONDS)
+            command = certificate_creation.renewal(keys, self._generator, *found, now_ms, deadline)
             return self._mutation(command, "CertificateRenew", object_id, command.versions[0].version_id)
 
         self._transact(read, prepare)

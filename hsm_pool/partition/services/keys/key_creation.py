@@ -141,7 +141,7 @@ class KeyCreation:
                     kind.key_type,
                     kind.curve,
                     kind.size_bits,
-                    timeout_seconds=max(0.1, call.deadline.remaining()),
+                    deadline=call.deadline,
                     public_exponent=kind.public_exponent,
                 )
             return new.key_payload(material, operations, KeyOrigin.GENERATED), material.material
@@ -192,8 +192,8 @@ class KeyCreation:
         # No read set: the core derives the version from the latest one, and checks its type and size.
         newest = serving.replica.read(roles.permitted(access, find), call.deadline).value
         with self._generation_slot(call, newest.key.key_type):
-            seconds, generator = max(0.1, call.deadline.remaining()), self._partition.key_generator
-            command = scheduled_work.rotation(serving.keyring(), generator, newest, serving.now_ms(), seconds)
+            keys, generator = serving.keyring(), self._partition.key_generator
+            command = scheduled_work.rotation(keys, generator, newest, serving.now_ms(), call.deadline)
         call.record.key_version = command.version_id
         return mutations.commit(serving, call, access, command, request)
 

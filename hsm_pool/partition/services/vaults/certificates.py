@@ -203,8 +203,8 @@ class Certificates:
         def generate(policy: CertificatePolicy) -> KeyMaterial:
             """Reuse the key after a write conflict, because generating an RSA key can take seconds."""
             if policy.key_props not in generated:
-                generator, seconds = self._partition.key_generator, max(0.1, call.deadline.remaining())
-                generated[policy.key_props] = certificate_creation.new_material(generator, policy, seconds)
+                generator, deadline = self._partition.key_generator, call.deadline
+                generated[policy.key_props] = certificate_creation.new_material(generator, policy, deadline)
             return generated[policy.key_props]
 
         def read(view: View) -> _Predecessor:

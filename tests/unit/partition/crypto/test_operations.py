@@ -35,6 +35,7 @@ from hsm_pool.partition.crypto.key_generation import (
     import_symmetric,
 )
 from hsm_pool.partition.crypto.loaded_keys import LoadedKey, LoadedKeyCache, load
+from hsm_pool.partition.deadline import Deadline
 
 KINDS = [
     (KeyType.RSA, Curve.NONE, 2048),
@@ -772,7 +773,7 @@ def test_the_key_generator_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 
     def ask() -> None:
         try:
-            results.put(generator.generate(KeyType.RSA, Curve.NONE, 3072, timeout_seconds=60))
+            results.put(generator.generate(KeyType.RSA, Curve.NONE, 3072, deadline=Deadline.after(60)))
         except Exception as error:  # noqa: BLE001 - every result is checked
             results.put(error)
 
@@ -780,9 +781,9 @@ def test_the_key_generator_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
         timed_out = threading.Event()
         with monkeypatch.context() as patch, pytest.raises(errors.Overloaded, match="timed out"):
             patch.setattr("hsm_pool.partition.crypto.key_generation.generate", lambda *_: timed_out.wait(60))
-            generator.generate(KeyType.RSA, Curve.NONE, 4096, timeout_seconds=0.0)
+            generator.generate(KeyType.RSA, Curve.NONE, 4096, deadline=Deadline.after(0.0))
         timed_out.set()
-        generated = generator.generate(KeyType.EC, Curve.P256, 0, timeout_seconds=1)
+        generated = generator.generate(KeyType.EC, Curve.P256, 0, deadline=Deadline.after(1))
         assert generated.size_bits == 256
         callers = [threading.Thread(target=ask) for _ in range(64)]
         for caller in callers:
@@ -797,7 +798,7 @@ def test_the_key_generator_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     assert {type(result) for result in first + rest} <= {KeyMaterial, errors.Overloaded}
     assert errors.Overloaded in {type(result) for result in rest}, "closing wakes the waiting callers"
     with pytest.raises(errors.Overloaded):
-        generator.generate(KeyType.RSA, Curve.NONE, 2048, timeout_seconds=1)
+        generator.generate(KeyType.RSA, Curve.NONE, 2048, deadline=Deadline.after(1))
 
 
 def test_secrets_are_not_printed_pickled_or_compared() -> None:

@@ -8,9 +8,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from hsm_pool.errors import Overloaded
+from hsm_pool.errors import Overloaded, RequestLost
 from hsm_pool.partition.core.model import Curve, KeyType
 from hsm_pool.partition.crypto import key_generation
+from hsm_pool.partition.deadline import Deadline
 from tests.support.running_pool import until
 
 
@@ -31,7 +32,7 @@ class Slow:
 
     def ask(self, size_bits=4096, exponent=0, seconds=60.0):
         return self.generator.generate(
-            KeyType.RSA, Curve.NONE, size_bits, timeout_seconds=seconds, public_exponent=exponent
+            KeyType.RSA, Curve.NONE, size_bits, deadline=Deadline.after(seconds), public_exponent=exponent
         )
 
     def time_out(self):
@@ -55,6 +56,14 @@ def test_retries_wait_for_the_first_generation(slow):
         slow.time_out()
     slow.finish.set()
     assert [slow.ask()] == slow.started == [(4096, 65537, 0)]
+
+
+def test_the_key_of_a_caller_who_has_left_goes_to_the_next(slow):
+    left = Deadline.after(60)._replace(is_caller_waiting=lambda: False)
+    with pytest.raises(RequestLost):
+        slow.generator.generate(KeyType.RSA, Curve.NONE, 4096, deadline=left)
+    slow.finish.set()
+    assert [slow.ask()] == slow.started
 
 
 def test_only_one_caller_gets_an_unclaimed_key(slow):

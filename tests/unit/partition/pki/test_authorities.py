@@ -17,6 +17,7 @@ from hsm_pool.partition.core.certificates import certificate_policy
 from hsm_pool.partition.core.model import VaultRecord, vault_name
 from hsm_pool.partition.crypto.derived_keys import p256_key
 from hsm_pool.partition.crypto.key_generation import KeyGenerator, KeyMaterial
+from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.pki import certificate_creation as making
 from hsm_pool.partition.services.pipeline.mutations import Request
 from hsm_pool.partition.services.vaults.vaults import NewVault, Vaults
@@ -38,7 +39,7 @@ BEFORE = VaultRecord("kv1", NOW_MS)
 @pytest.fixture(scope="module")
 def material() -> Iterator[KeyMaterial]:
     generator = KeyGenerator()
-    yield making.new_material(generator, POLICY, 60)
+    yield making.new_material(generator, POLICY, Deadline.after(60))
     generator.close()
 
 

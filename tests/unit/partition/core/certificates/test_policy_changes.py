@@ -20,6 +20,7 @@ from hsm_pool.partition.core.model import ObjectRecord, RoleAssignment, VaultRec
 from hsm_pool.partition.core.objects.ids import ObjectId, ObjectKind
 from hsm_pool.partition.core.state import Overlay, State
 from hsm_pool.partition.crypto.key_generation import KeyGenerator
+from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.pki import certificate_creation as making
 from hsm_pool.partition.services.pipeline.call import ObjectReference
 from hsm_pool.partition.services.pipeline.mutations import Request
@@ -42,7 +43,7 @@ def served() -> Served:
     role = VAULT_ADMINISTRATOR.role_definition_id
     served.do(CreateVault(VaultRecord("kv1", 1)))
     served.do(CreateRoleAssignment(RoleAssignment("a", WHO, role, "/vaults/kv1")))
-    new = making.NewCertificate(KEY_ID, POLICY, making.new_material(generator, POLICY, 60))
+    new = making.NewCertificate(KEY_ID, POLICY, making.new_material(generator, POLICY, Deadline.after(60)))
     generator.close()
     shared = certificates.shared(None, json.dumps(certificate_policy.as_document(POLICY)), NOW_MS)
     served.do(StoreCertificate(NOW_MS, making.versions(served.serving.keyring(), new, NOW_MS), shared))

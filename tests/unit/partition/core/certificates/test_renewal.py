@@ -41,6 +41,7 @@ from hsm_pool.partition.core.model import (
 from hsm_pool.partition.core.objects import rotation
 from hsm_pool.partition.core.objects.ids import ObjectId, ObjectKind
 from hsm_pool.partition.crypto.key_generation import KeyGenerator
+from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.pki import certificate_creation as making
 from hsm_pool.partition.pki.certificate_creation import NewCertificate
 from hsm_pool.partition.store.sealing import PoolKeys
@@ -77,7 +78,7 @@ def state(keys: PoolKeys, generator: KeyGenerator) -> MutableState:
     done(state, CreateVault(VaultRecord("kv1", 1, 90), ()))
     vault = state.get(vault_name("kv1"))
     assert isinstance(vault, VaultRecord)
-    material = making.new_material(generator, POLICY, 5)
+    material = making.new_material(generator, POLICY, Deadline.after(5))
     new = NewCertificate(KEY_ID, POLICY, material, making.issued(keys, vault, POLICY, material, NOW_MS))
     shared = certificates.shared(None, json.dumps(certificate_policy.as_document(POLICY)), NOW_MS)
     done(state, StoreCertificate(NOW_MS, making.versions(keys, new, NOW_MS), shared))
@@ -91,7 +92,7 @@ def renewal(state: MutableState, keys: PoolKeys, generator: KeyGenerator, now_ms
     newest = state.get(version_name(KEY_ID, key.version_ids[-1]))
     assert isinstance(newest, ObjectVersion)
     before = certificates.linked_versions(state, newest)
-    return making.renewal(keys, generator, vault, key, newest, before, now_ms, 60)
+    return making.renewal(keys, generator, vault, key, newest, before, now_ms, Deadline.after(60))
 
 
 def test_a_renewal_that_two_partitions_found_due_happens_once(
@@ -149,7 +150,7 @@ def test_certificate_key_cannot_have_its_own_rotation_policy(state: MutableState
 def test_ca_key_is_unique_to_its_vault(keys: PoolKeys, generator: KeyGenerator) -> None:
     """G3: trusting a vault's CA does not extend to other vaults, or to a later vault of the same name."""
     policy = replace(POLICY, issuer=Issuer("ours"))
-    material = making.new_material(generator, policy, 5)
+    material = making.new_material(generator, policy, Deadline.after(5))
     first = VaultRecord("kv1", NOW_MS)
     vaults = (first, replace(first, created_ms=NOW_MS + 1), replace(first, name="kv2"), first)
     authorities = [
