@@ -108,6 +108,7 @@ class NewKey:
 
 
 def to_generate(mechanism: int, private: Template, public: Template) -> NewKey:
+    private, public = _without_empty_id(private), _without_empty_id(public)
     both = public | private
     material: Template
     fields: dict[str, Any]
@@ -136,6 +137,7 @@ def to_generate(mechanism: int, private: Template, public: Template) -> NewKey:
 
 
 def to_import(template: Template) -> NewKey:
+    template = _without_empty_id(template)
     if key_templates.class_of(template) is ObjectClass.PRIVATE_KEY:
         key = key_templates.private_key(template)
         material = public_attributes(
@@ -147,6 +149,11 @@ def to_import(template: Template) -> NewKey:
         raise Refused(ReturnValue.TEMPLATE_INCONSISTENT)
     value = key_templates.bytes_attribute(template, Attribute.VALUE)
     return NewKey(KeyType.AES, {Attribute.VALUE_LEN: len(value)}, {"key_bytes": value}, template, {})
+
+
+def _without_empty_id(template: Template) -> Template:
+    """Libraries send an empty ID if the program has none. Keys that share it would be paired at random."""
+    return {kind: value for kind, value in template.items() if (kind, value) != (Attribute.ID, b"")}
 
 
 def _number(template: Template, kind: Attribute) -> int:

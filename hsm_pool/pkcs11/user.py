@@ -182,7 +182,8 @@ class User:
         """
         label = tags.get(LABEL_TAG, "")
         if label != name and (other := self._key_without_label_tag(label)):
-            self.pool.update_key(other.name, tags={**other.tags, LABEL_TAG: label})
+            own_label = other.name.split("/")[-3]  # names ignore case, but labels do not
+            self.pool.update_key(other.name, tags={**other.tags, LABEL_TAG: own_label})
 
     def change(self, found: TokenObject, template: Template) -> TokenObject:
         """Store an object's changed attributes. This can turn a session key into a token object."""

@@ -139,6 +139,7 @@ STORED = ["generate AES", "generate EC public", "generate EC private", "create A
 STORED += ["create RSA public", "create certificate"]
 IN_MEMORY = ["create generic secret", "create data"]
 RSA = ["generate RSA public", "generate RSA private", "create RSA private"]
+POOL_KEYS = {*STORED, *RSA, "unwrap AES"} - {"create RSA public", "create certificate"}
 CASES = [
     *(("new", way, TOKEN) for way in [*STORED, "unwrap AES", *RSA]),
     *(("new", way, SESSION) for way in [*STORED, *IN_MEMORY, "unwrap generic secret"]),
@@ -235,11 +236,35 @@ def test_each_attribute_is_read_back_or_rejected(
             assert action == "new", case
             assert kind == A.VALUE or not value, case  # any scalar is an EC key; RSA derives an empty part
             continue
-        assert own.read(handle, kind) == value, case
+        is_named_by_pool = (action, kind, value) == ("new", A.ID, b"") and way in POOL_KEYS
+        assert (own.read(handle, kind) == value) is not is_named_by_pool, case
         wanted = {each: own.read(handle, each) for each in (A.CLASS, kind)}
         assert handle in own.find(wanted), case
         if own.read(handle, A.TOKEN):
             assert len(Program.start(tokens).find(wanted)) == len(own.find(wanted | TOKEN)) > 0, case
+
+
+def test_pairs_with_empty_ids_can_be_told_apart(tokens: PartitionTokens) -> None:
+    """python-pkcs11 sends an empty ID by default, and OpenSSH finds a private key by its public key's ID."""
+    own, template = Program.start(tokens), TOKEN | {A.ID: b""}
+    for halves in [own.pair(template, template) for _ in range(2)]:
+        assert sorted(own.find({A.ID: own.read(halves[0], A.ID)})) == sorted(halves)
+
+
+@pytest.mark.parametrize("labels", list(itertools.permutations([b"site", b"SITE", b"Site"])), ids=str)
+@pytest.mark.parametrize("is_renamed", [False, True])
+def test_labels_that_differ_only_in_case_keep_their_keys(
+    tokens: PartitionTokens, labels: tuple[bytes, ...], is_renamed: bool
+) -> None:
+    own = Program.start(tokens)
+    for label in labels:
+        is_later = is_renamed and label != labels[0]
+        _, private = own.pair(TOKEN, TOKEN | {A.LABEL: b"new" if is_later else label, A.ID: label})
+        own("SetAttributeValue", private, {A.LABEL: label})
+    other = Program.start(tokens)
+    for label in labels:
+        handles = other.find({A.CLASS: ObjectClass.PRIVATE_KEY, A.LABEL: label})
+        assert [other.read(handle, A.ID) for handle in handles] == [label]
 
 
 @pytest.mark.parametrize("kind", [A.LABEL, A.ID])
