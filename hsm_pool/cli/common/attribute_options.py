@@ -22,7 +22,11 @@ def _parse_tags(_context: click.Context, _: click.Parameter, values: tuple[str, 
 
 
 tag_option = click.option(
-    "--tag", "tags", multiple=True, callback=_parse_tags, help="Tag as NAME=VALUE; repeatable."
+    "--tag",
+    "tags",
+    multiple=True,
+    callback=_parse_tags,
+    help="Tag as NAME=VALUE; repeatable. An update replaces all tags.",
 )
 
 
