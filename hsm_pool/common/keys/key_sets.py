@@ -45,13 +45,17 @@ def read(document: object, *, by_id: bool) -> KeySet:
     Raises:
         InvalidField: The document is not a key set.
     """
-    if not isinstance(document, dict) or document.get("keys") is None:
+    if not isinstance(document, dict) or not isinstance(document.get("keys"), list):
         raise InvalidField(
             'a key set must be a JSON object whose field "keys" is a list of keys', field="keys"
         )
     found = KeySet([], [])
     first_with_id: dict[str, tuple[JsonFields, SigningKey]] = {}
-    for entry in JsonFields(document).objects("keys"):
+    for index, item in enumerate(document["keys"]):
+        if not isinstance(item, dict):
+            found.errors.append(InvalidField(f"keys[{index}] must be an object", field=f"keys[{index}]"))
+            continue
+        entry = JsonFields(item, f"keys[{index}]")
         try:
             key = _signing_key(entry, by_id=by_id)
         except InvalidField as error:

@@ -21,6 +21,8 @@ from hsm_pool.common.keys import key_sets
 from hsm_pool.common.network import http_client
 from hsm_pool.errors import InvalidField, PartitionStarting, Unauthenticated
 from hsm_pool.partition.deadline import boot_time
+from security_domain import saved_json
+from security_domain.errors import UnreadableFile
 
 IssuerKey = RSAKey | ECKey
 
@@ -143,11 +145,9 @@ def _parse(content: bytes) -> key_sets.KeySet:
     if len(content) > limits.TOKEN_KEYS_BYTES_MAX:
         raise KeysUnavailable(f"it must not exceed {limits.TOKEN_KEYS_BYTES_MAX} bytes")
     try:
-        document = json.loads(content)
-    except json.JSONDecodeError as error:
-        raise KeysUnavailable(f"it must be a JSON key set (JWKS): {error}") from None
-    except (ValueError, RecursionError):
-        raise KeysUnavailable("it must be a JSON key set (JWKS)") from None
+        document = saved_json.load(content)
+    except UnreadableFile as error:
+        raise KeysUnavailable(f"it must be a JSON key set (JWKS), but {error}") from None
     try:
         key_set = key_sets.read(document, by_id=True)
     except InvalidField as error:

@@ -39,6 +39,9 @@ KEY_SETS = {
     "no ID": (key_set(JWK, JWK | {"kid": None}), "keys[1].kid"),
     "SIG": (key_set(JWK | {"use": "SIG"}), "keys[0].use"),
     "number": (key_set(JWK | {"x": 1}), "keys[0].x"),
+    "null": (key_set(JWK, None), "keys[1] "),
+    "two lists": (b'{"keys": [], %s' % key_set(JWK)[1:], "duplicate"),
+    "merged keys": (key_set(JWK, JWK | {"kid": "two"}).replace(b"},\n  {", b","), "duplicate"),
     "empty": (b"", "is empty"),
 }
 
