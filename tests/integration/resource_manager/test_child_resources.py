@@ -277,6 +277,8 @@ def test_a_deleted_vault_is_only_in_its_location(vault: Vault) -> None:
     vault.call("DELETE")
     assert vault.call("GET").code == vault.call("GET", "/secrets").code == "ResourceNotFound"
     assert vault.put().code == "ConflictError"
+    recovery = whole_vault(createMode="recover") | {"location": "eastus"}
+    assert vault.call("PUT", **recovery).code == "ResourceNotFound"
     assert at("eastus", "GET").code == at("eastus", "POST", "/purge").code == "ResourceNotFound"
     assert [at("West%20Europe", "GET").status, at("westeurope", "POST", "/purge").status] == [200, 200]
 

@@ -162,6 +162,8 @@ class ResourceRoutes:
         def decide(stored: VaultRecord | None) -> NewVault | VaultChange | Recovery:
             if properties.string("createMode").lower() == "recover":
                 vault = _require(request, stored, deleted=stored is None or stored.deleted)
+                if vault.deleted and body.string("location"):
+                    _require_location(vault, body.string("location"))
                 vault_restrictions.check_recovery(properties, vault)
                 if not vault.deleted:  # templates use this mode to keep an existing vault's access policies
                     return VaultChange()
@@ -277,9 +279,14 @@ def _require(request: RestCall, stored: VaultRecord | None, *, deleted: bool = F
         raise VaultNotFound(f"{kind} {stored.name} was not found")
     if "group" in request.names and not resource_scopes.is_in_group(stored, request.names["group"]):
         raise VaultNotFound(f"vault {stored.name} was not found in this resource group")
-    if "location" in request.names and not documents.is_in_location(stored, request.names["location"]):
-        raise VaultNotFound(f"soft-deleted vault {stored.name} was not found in this location")
+    if "location" in request.names:
+        _require_location(stored, request.names["location"])
     return stored
+
+
+def _require_location(deleted: VaultRecord, location: str) -> None:
+    if not documents.is_in_location(deleted, location):
+        raise VaultNotFound(f"soft-deleted vault {deleted.name} was not found in this location")
 
 
 def _replacement(request: RestCall, body: JsonFields, stored: VaultRecord | None, now_ms: int) -> VaultChange:
