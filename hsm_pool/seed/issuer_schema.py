@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import Final
 
 from hsm_pool.cloud.graph import federation
-from hsm_pool.cloud.templates import lenient_json
-from hsm_pool.cloud.templates.errors import TemplateError
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.seed.document import Node
 from hsm_pool.seed.model import Issuer
 from hsm_pool.seed.object_schema import Files
+from security_domain import saved_json
+from security_domain.errors import UnreadableFile
 
 _ISSUERS_MAX: Final = 100
 _FILE_BYTES_MAX: Final = 1024 * 1024
@@ -28,9 +28,9 @@ def _issuer(url: str, node: Node, files: Files) -> Issuer:
     if node.is_mapping or node.is_list:
         raise node.error("must be the path of a file with a JSON Web Key Set")
     try:
-        key_set = lenient_json.loads(files.read(node, _FILE_BYTES_MAX))
-    except TemplateError as error:
-        raise node.error(f"the file must be a JSON Web Key Set: {error}") from None
+        key_set = saved_json.load(files.read(node, _FILE_BYTES_MAX))
+    except UnreadableFile as error:
+        raise node.error(f"the file must be a JSON Web Key Set, but {error}") from None
     if not isinstance(key_set, dict) or "keys" not in key_set:
         raise node.error("the file must be a JSON Web Key Set, which is an object with the field keys")
     with node.checking():

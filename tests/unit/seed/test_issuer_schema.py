@@ -27,7 +27,8 @@ def test_an_issuer_keeps_its_spelling_and_its_rsa_keys(tmp_path, encoding):
 @pytest.mark.parametrize(
     ("text", "content", "message"),
     [
-        (SEED, "{\n", "invalid JSON in line 2"),
+        (SEED, "{\n", "line 2"),
+        (SEED, '{"keys": [], ' + KEY_SET[1:], "duplicate"),
         (SEED, json.dumps(PUBLIC), "an object with the field keys"),
         (SEED, "[]", "an object with the field keys"),
         (SEED, '{"keys": []}', "1 to 100 RSA keys"),
@@ -36,7 +37,7 @@ def test_an_issuer_keeps_its_spelling_and_its_rsa_keys(tmp_path, encoding):
         (SEED.replace("jwks.json", KEY_SET), KEY_SET, "must be the path of a file"),
         ("issuers:\n  cluster.example: jwks.json\n", KEY_SET, "must be a URL"),
     ],
-    ids=["truncated", "one-key", "list", "empty", "private", "missing", "inline", "no-scheme"],
+    ids=["truncated", "repeated", "one-key", "list", "empty", "private", "missing", "inline", "no-scheme"],
 )
 def test_an_invalid_issuer_is_reported_with_its_line(tmp_path, text, content, message):
     (tmp_path / "jwks.json").write_text(content)
