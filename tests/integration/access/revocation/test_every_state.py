@@ -3,21 +3,21 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 
 import pytest
 
 from tests.integration.access.revocation.site import APIS, GRPC, OK, REST, Site
 from tests.integration.access.revocation.states import STATES, State, patched_canary
 from tests.integration.access.revocation.ways import create_grants
-from tests.selection import default_cases
 
 pytestmark = pytest.mark.slow
 
-CASES = default_cases(
-    (f"{state}/{api}" for state in STATES for api in APIS),
-    f"restore-started/{REST}",
-    f"full-store/{GRPC}",
-)
+IN_GATE = {("restore-started", REST), ("full-store", GRPC)}
+CASES = [
+    pytest.param(*case, id="/".join(case), marks=() if case in IN_GATE else pytest.mark.full)
+    for case in itertools.product(STATES, APIS)
+]
 
 
 @pytest.fixture(scope="module")
@@ -46,9 +46,9 @@ def check(site: Site, state: State, api: str) -> None:
     assert {name for name, grant in grants.items() if site.is_served(grant.use)} == errors.keys()
 
 
-@pytest.mark.parametrize("case", CASES)
-def test_a_revocation_works_or_the_object_cannot_be_used(testing_api_pool, tmp_path, case):
-    state, api = case.split("/")
+@pytest.mark.sampled("state", "api")
+@pytest.mark.parametrize(("state", "api"), CASES)
+def test_a_revocation_works_or_the_object_cannot_be_used(testing_api_pool, tmp_path, state, api):
     with contextlib.closing(Site(testing_api_pool, tmp_path)) as site:
         site.owner.reset()
         check(site, STATES[state], api)
