@@ -21,6 +21,8 @@ secrets = SecretClient("https://kv1.vault.azure.net", DefaultAzureCredential(), 
 PASSWORD = secrets.get_secret("password").value
 """
 """The module that proxy_suite.py imports."""
+OTHER_MACHINES = "for host in 2 3 4; do ip address add 192.0.2.$host/32 dev lo; done"
+"""Adds the addresses to which that suite connects. On ``lo``, they count as those of other machines."""
 _MISTAKE = "tests/test_fixtures.py::test_a_mistake"
 _IMPORTS = """
 import pytest

@@ -78,6 +78,6 @@ def test_only_allowed_hosts_are_reached():
             connection.close()
 
     with pytest.raises(OSError, match="403"):
-        connect("127.0.0.4")
-    connect("127.0.0.2")
-    connect("127.0.0.3")
+        connect("192.0.2.4")
+    connect("192.0.2.2")
+    connect("192.0.2.3")

@@ -72,7 +72,7 @@ def machine(request, simulator, tmp_path):
     subprocess.run([*light_plugin.PIP, *install], check=True)
     (venv / "bin/mhsm").symlink_to(simulator.programs / "mhsm")
     (tmp_path / "project").mkdir()
-    with unprivileged_machine() as enter:
+    with unprivileged_machine(light_plugin.OTHER_MACHINES) as enter:
         machine = Machine([*enter, "env", f"--chdir={tmp_path / 'project'}"], tmp_path)
         machine.variables |= {
             "HOME": str(simulator.home),
@@ -105,13 +105,13 @@ def test_production_urls_and_the_access_report_under_xdist(machine, tmp_path):
     (project / "settings.py").write_text(SETTINGS)
     (project / "seed.yaml").write_text("vaults: {kv1: {secrets: {password: hunter2}}}")
     (project / "pytest.ini").write_text(
-        "[pytest]\nmhsm_proxy = true\nmhsm_seed_files = seed.yaml\nmhsm_allow_hosts = 127.0.0.2 127.0.0.3"
+        "[pytest]\nmhsm_proxy = true\nmhsm_seed_files = seed.yaml\nmhsm_allow_hosts = 192.0.2.2 192.0.2.3"
     )
     options = ("--numprocesses=2", "-rP", "--mhsm-access-report", "--mhsm-access-output=access.json")
     ended = machine.run(*PYTEST, *options)
     assert "11 passed" in ended.stdout
     assert "Key Vault access" in ended.stdout
-    assert "add --mhsm-allow-host 127.0.0.4" in ended.stdout + ended.stderr
+    assert "add --mhsm-allow-host 192.0.2.4" in ended.stdout + ended.stderr
     principals = json.loads((project / "access.json").read_text())["principals"]
     names = {resource["name"] for principal in principals for resource in principal["resources"]}
     assert {"kv1", "key-vault-fixture"} <= names

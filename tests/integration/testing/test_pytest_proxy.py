@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from hsm_pool.node.process_control.process_facts import process_files
-from tests.support.light_plugin import SETTINGS
+from tests.support.light_plugin import OTHER_MACHINES, SETTINGS
 from tests.support.running_pool import ROOT, until
 from tests.support.unprivileged_machine import Machine, unprivileged_machine
 
@@ -64,14 +64,14 @@ def project(tmp_path):
     (directory / "settings.py").write_text(SETTINGS)
     (directory / "seed.yaml").write_text("vaults: {kv1: {secrets: {password: hunter2}}}")
     (directory / "pytest.ini").write_text(
-        "[pytest]\nmhsm_seed_files = seed.yaml\nmhsm_allow_hosts = 127.0.0.2\n"
+        "[pytest]\nmhsm_seed_files = seed.yaml\nmhsm_allow_hosts = 192.0.2.2\n"
     )
     return directory
 
 
 @pytest.fixture
 def machine(tmp_path, project):
-    with unprivileged_machine() as enter:
+    with unprivileged_machine(OTHER_MACHINES) as enter:
         yield Machine([*enter, f"--wd={project}"], tmp_path)
 
 
@@ -99,11 +99,11 @@ def test_a_suite_with_production_urls_passes(machine, project, options, processe
         "AZURE_CLIENT_CERTIFICATE_PATH": "own.pem",
         "AZURE_TOKEN_CREDENTIALS": "dev",
     }
-    ended = machine.run(*PYTEST, "-rP", "--mhsm-allow-host=127.0.0.3", *options)
+    ended = machine.run(*PYTEST, "-rP", "--mhsm-allow-host=192.0.2.3", *options)
     assert ended.stdout.splitlines()[-1].startswith(f"{11 * processes} passed in"), ended.stdout
     summary = ended.stdout.partition("Azure would behave differently")[2]
     assert set(re.findall(r"test_app.py::(\w+)", summary)) == {"test_a_mistake"}
-    assert "add --mhsm-allow-host 127.0.0.4" in ended.stdout + ended.stderr
+    assert "add --mhsm-allow-host 192.0.2.4" in ended.stdout + ended.stderr
     pools = {Path(file.read_text()) for file in project.glob("pool-*")}
     assert [directory.exists() for directory in pools] == [False] * processes
 
