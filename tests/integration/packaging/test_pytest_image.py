@@ -158,8 +158,9 @@ def test_the_suite_of_the_full_plugin_passes(project):
     assert project.containers() == []
 
 
-@pytest.mark.sampled
-@pytest.mark.parametrize("processes", [0, pytest.param(2, marks=pytest.mark.pool(count=3))])
+@pytest.mark.parametrize(
+    "processes", [0, pytest.param(2, marks=[pytest.mark.pool(count=3), pytest.mark.soak])]
+)
 def test_production_urls_and_the_access_report(project, processes):
     """test_pytest_mhsm.py runs this suite under xdist, without a container."""
     project.write(

@@ -134,12 +134,15 @@ def test_every_mutating_route_has_a_case():
 
 @pytest.mark.sampled(count=20, others="full")
 @pytest.mark.parametrize("route", CASES, ids=route_id)
-@pytest.mark.parametrize(
-    "values",
-    [pytest.param(quick_values, id="quick"), pytest.param(all_values, id="all", marks=pytest.mark.full)],
-)
-def test_a_rejected_request_changes_nothing(route, values, session, stranger, state):
-    check_route(Context(session, route), CASES[route], state, values, stranger)
+def test_a_rejected_request_changes_nothing(route, session, stranger, state):
+    check_route(Context(session, route), CASES[route], state, quick_values, stranger)
+
+
+@pytest.mark.full
+@pytest.mark.sampled(count=10)
+@pytest.mark.parametrize("route", CASES, ids=route_id)
+def test_a_request_with_any_kind_of_value_changes_nothing_if_it_is_rejected(route, session, stranger, state):
+    check_route(Context(session, route), CASES[route], state, all_values, stranger)
 
 
 def test_a_rejected_download_or_upload_changes_nothing(make_api_pool, officers):

@@ -100,17 +100,17 @@ def run_agent(settings, *, as_root, killed_at=None):
 
 
 @pytest.mark.slow
-@pytest.mark.sampled(others="full")
+@pytest.mark.sampled("place", "as_root", "machine_restarts")
 @pytest.mark.parametrize("machine_restarts", [False, pytest.param(True, marks=pytest.mark.full)])
 @pytest.mark.parametrize(
     ("place", "as_root"),
     [
         (nullcontext, False),
-        pytest.param(nullcontext, True, marks=needs_root),
+        pytest.param(nullcontext, True, marks=[needs_root, pytest.mark.full]),
         pytest.param(in_lower_layer, False, marks=[needs_mounts, pytest.mark.full]),
-        pytest.param(in_lower_layer, True, marks=needs_mounts),
+        pytest.param(in_lower_layer, True, marks=[needs_mounts, pytest.mark.full]),
         pytest.param(on_volumes, False, marks=[needs_mounts, pytest.mark.full]),
-        pytest.param(on_volumes, True, marks=needs_mounts),
+        pytest.param(on_volumes, True, marks=[needs_mounts, pytest.mark.full]),
     ],
 )
 def test_the_next_agent_finishes_the_replacement(place, as_root, machine_restarts):
