@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 
 _BYTES_MAX: Final = 16 * 1024 * 1024
 _FAILOVER_SECONDS: Final = 2.0
+_RequestWriter: Final = http.client.HTTPConnection
+"""Bound on import, because VCR.py replaces the class during a user's test with one that sends nothing."""
 
 
 class NotSent(OSError):
@@ -127,7 +129,7 @@ class Connection:
             scheme, port = ("https", http.client.HTTPS_PORT) if self._tls else ("http", http.client.HTTP_PORT)
             if self._url.scheme != scheme or not self._url.hostname:
                 raise InvalidUrl(f"the URL must start with {scheme}://HOST")
-            writer = http.client.HTTPConnection(self._url.hostname, self._url.port or port)
+            writer = _RequestWriter(self._url.hostname, self._url.port or port)
             writer.default_port = port  # it is omitted from the Host header
             writer.sock = self._socket = self._socket or self._connect(writer.host, writer.port)
             self._socket.settimeout(_remaining(deadline))

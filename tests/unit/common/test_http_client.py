@@ -7,6 +7,7 @@ import threading
 import time
 from contextlib import closing, suppress
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from unittest.mock import Mock
 
 import pytest
 
@@ -81,6 +82,11 @@ def get(server, path="/", headers=None, **options):
 
 def directly(server):
     return get(server).status
+
+
+def test_a_recorder_in_the_users_test_does_not_swallow_the_request(server, monkeypatch):
+    monkeypatch.setattr("http.client.HTTPConnection", Mock())
+    assert get(server, timeout_seconds=10).status == 204
 
 
 def to_the_first_pool(server):
