@@ -80,6 +80,7 @@ def stop(engine: Engine, container: str) -> str:
     return engine.docker("inspect", "--format={{.State.ExitCode}}", container)
 
 
+@pytest.mark.sampled
 def test_the_image_needs_no_variables_or_capabilities(engine: Engine) -> None:
     start(engine, "--cap-drop=all", "--publish=127.0.0.1:18443:8443")
     users = engine.docker("exec", "mhsm", "sh", "-c", "grep -hs ^Uid: /proc/[0-9]*/status || true")
@@ -207,6 +208,7 @@ def test_the_guard_decides_by_address_in_the_container(
         engine.run("sh", "-c", f"kill {server.stdout}")
 
 
+@pytest.mark.sampled
 def test_the_compose_example_runs_and_keeps_its_data(engine: Engine) -> None:
     def compose(*arguments: str) -> str:
         command = ("--file", EXAMPLE / "compose.yaml", *arguments)
@@ -325,6 +327,7 @@ class Ready {
 
 
 @pytest.mark.needs("java")
+@pytest.mark.sampled
 def test_testcontainers_serves_python_and_java(engine: Engine, tmp_path: Path) -> None:
     (tmp_path / "Ready.java").write_text(_JAVA)
     java = (shutil.which("java"), tmp_path / "Ready.java")
@@ -442,6 +445,7 @@ GRPC_OPTIONS = (
 )
 
 
+@pytest.mark.sampled
 def test_the_grpc_recipe_works_on_a_volume_of_release_1_0(engine: Engine, tmp_path: Path) -> None:
     try:
         tree = unpack(VERSION_1_0, tmp_path).tree
@@ -458,22 +462,26 @@ def test_the_grpc_recipe_works_on_a_volume_of_release_1_0(engine: Engine, tmp_pa
     assert re.fullmatch(r"[0-9a-f]{32}\n", follow(engine, GRPC_RECIPE, tmp_path / "host"))
 
 
+@pytest.mark.sampled
 def test_the_ceremony_recipe_recovers_a_key_in_a_second_container(engine: Engine, tmp_path: Path) -> None:
     follow(engine, "A ceremony with your own officers", tmp_path)
     engine.await_health("recovered")
     assert "signer" in engine.docker("exec", "recovered", "mhsm", "key", "list")
 
 
+@pytest.mark.sampled
 def test_the_failover_recipe_passes(engine: Engine, tmp_path: Path) -> None:
     assert "1 passed" in follow(engine, "A test that kills a partition", tmp_path)
 
 
+@pytest.mark.sampled
 def test_the_default_grpc_port_yields_to_a_port_that_the_user_chose(engine: Engine) -> None:
     start(engine, "--env=MHSM_PORT=8451")
     assert "set MHSM_GRPC_PORT" in engine.log("mhsm")
 
 
 @pytest.mark.needs("grpc")
+@pytest.mark.sampled
 def test_no_grpc_call_from_the_host_fails_while_each_partition_is_killed(
     engine: Engine, tmp_path: Path
 ) -> None:
