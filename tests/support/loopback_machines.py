@@ -127,7 +127,7 @@ class LoopbackMachines(OperatedMachines):
                 return True
             for line in self.status().stderr.splitlines():
                 command = line.removeprefix("next: ")
-                if command.startswith("mhsm-fabric"):
+                if command.startswith("mhsm-fabric") and "--watch" not in command:  # that means to wait
                     command, _, directory = command.partition(" --data-dir ")
                     assert directory == "DIRECTORY_OF_MACHINE_0"
                     commands[command] = self.fabric(command)

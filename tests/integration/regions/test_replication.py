@@ -290,7 +290,7 @@ def test_the_extension_follows_new_officers_and_a_new_generation(
         proving = submit_all(primary, first, first.rotate_shares(certificates, 3), officers[:2])
         submit_all(primary, first, proving, other_officers)
         regions.synchronize()
-        assert submit_all(primary, second, second.verify_security_domain(), other_officers).complete
+        assert submit_all(regions.extension, second, second.verify_security_domain(), other_officers).complete
 
         create(user, name)
         first_backup = user.backup_key(name)
@@ -300,7 +300,7 @@ def test_the_extension_follows_new_officers_and_a_new_generation(
         proving = submit_all(primary, first, first.new_generation(certificates, 2), other_officers)
         submit_all(primary, first, proving, officers)
         regions.synchronize()
-        assert submit_all(primary, second, second.verify_security_domain(), officers[:2]).complete
+        assert submit_all(regions.extension, second, second.verify_security_domain(), officers[:2]).complete
         assert regions.extension.servers[0].partition.serving().keyring().epoch == 2
         with pytest.raises(PermissionDenied), as_link(regions, regions.extension) as link:
             link.ExchangeChanges(region_pb2.ExchangeChangesRequest(message=old_message))

@@ -6,6 +6,7 @@ import re
 import sys
 import zipfile
 from itertools import chain
+from pathlib import Path
 
 import pytest
 
@@ -112,7 +113,8 @@ def machine(tmp_path):
 def light_pytest(directory):
     with zipfile.ZipFile(build_wheel(directory)) as wheel:
         wheel.extractall(directory / "light")
-    return "env", "PYTHONPATH=light", *PYTEST, "-p", "no:managed-hsm"
+    simulator = f"-omhsm_executable={Path(sys.executable).with_name('mhsm')}"
+    return "env", "PYTHONPATH=light", *PYTEST, "-p", "no:managed-hsm", simulator
 
 
 def failed(ended):
