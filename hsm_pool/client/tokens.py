@@ -9,6 +9,7 @@ from typing import Any
 
 from hsm_pool.client import principal_names
 from hsm_pool.client.connection import Connection, NotAClientDirectory
+from hsm_pool.common.azure.administrator_role import PROVISIONAL, RoleState
 from hsm_pool.common.azure.development_authority import NAME as DEVELOPMENT_AUTHORITY
 from hsm_pool.common.network import http_client
 from hsm_pool.common.settings import Identity
@@ -187,6 +188,6 @@ def _post(
 
 
 def _reached_no_partition(response: Mapping[str, Any]) -> bool:
-    """An issuer that cannot check the administrator's role gives its token a critical header."""
-    header, separator, _ = response.get("access_token", "").partition(".")
-    return bool(separator) and "crit" in json.loads(decode_lenient(header))
+    """An issuer that cannot check the administrator's role says so in its token."""
+    parts = response.get("access_token", "").split(".")
+    return len(parts) > 1 and json.loads(decode_lenient(parts[1])).get(PROVISIONAL) == RoleState.UNKNOWN

@@ -1,6 +1,5 @@
 """One isolated or stopped issuer does not change the result of a request for a token."""
 
-import base64
 import itertools
 import json
 from unittest.mock import MagicMock
@@ -8,7 +7,9 @@ from unittest.mock import MagicMock
 import pytest
 
 from hsm_pool.client import tokens
+from hsm_pool.common.azure.administrator_role import PROVISIONAL, RoleState
 from hsm_pool.common.network import http_client
+from security_domain.encoding import encode
 
 
 @pytest.fixture
@@ -21,8 +22,8 @@ def request_token(monkeypatch):
             raise http_client.NotListening
         if behavior == "denied":
             return http_client.Response(403, {}, b"")
-        header = b'{"crit": ["mhsm_provisional"]}' if behavior == "provisional" else b"{}"
-        token = base64.urlsafe_b64encode(header).decode().rstrip("=") + ".claims.signature"
+        claims = {PROVISIONAL: RoleState.UNKNOWN} if behavior == "provisional" else {}
+        token = f"header.{encode(json.dumps(claims).encode())}.signature"
         return http_client.Response(200, {}, json.dumps({"access_token": token, "oid": behavior}).encode())
 
     def request(behaviors):
