@@ -40,11 +40,11 @@ from hsm_pool.client.azure.compat_summary import summary_lines
 from hsm_pool.client.connection import RestConnection
 from hsm_pool.common.azure.compat_rules import RULES
 from hsm_pool.common.settings import PartitionSettings, load
-from hsm_pool.node.provisioning.ports import free_ports
 from hsm_pool.tools.external_key_manager.pool_side import PoolSide
 from hsm_pool.tools.external_key_manager.server import ExternalKeyManager
 from security_domain.officers import make_officer, save_private_key
 from tests.support.object_stores import azurite
+from tests.support.reserved_ports import reserved_ports
 
 _ROOT = Path(__file__).resolve().parent.parent.parent
 _STAND_INS = Path(__file__).resolve().parent / "stand_ins"
@@ -272,7 +272,7 @@ def run(
         for number, chosen in enumerate(suite.runs):
             with ExitStack() as stack:
                 directory = Path(temporary)
-                (port,) = free_ports(1)
+                (port,) = reserved_ports(1)
                 options = ("--external-key-manager", f"localhost:{port}", *pool_options)
                 pool = BenchmarkPool(directory / f"pool-{number}", options=options)
                 second = stack.enter_context(closing(pool))
@@ -344,7 +344,7 @@ def run_go(
     subprocess.run([_ROOT / "scripts" / "setup", _GO_MODULE], check=True, timeout=_SECONDS)
     print(f"{name}: building and running the tests", file=sys.stderr)
     with tempfile.TemporaryDirectory(prefix="azure-suite-") as temporary, ExitStack() as stack:
-        (port,) = free_ports(1)
+        (port,) = reserved_ports(1)
         options = ("--name", _HSM, "--external-key-manager", f"localhost:{port}", *pool_options)
         pool = BenchmarkPool(Path(temporary) / "pool", options=options, attended=False)
         stack.enter_context(closing(pool))

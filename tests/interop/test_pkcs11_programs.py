@@ -18,7 +18,7 @@ from pathlib import Path
 
 import pytest
 
-from hsm_pool.node.provisioning.ports import free_ports
+from tests.support.reserved_ports import reserved_ports
 from tests.support.running_pool import RunningPool, mhsm, until
 
 pytestmark = [
@@ -210,7 +210,7 @@ def test_no_handshake_fails_while_partitions_are_killed(workspace: Workspace, po
     engine = ("-engine", "pkcs11", "-keyform", "engine", "-key", key)
     named = ("-subj", "/CN=localhost", "-addext", "subjectAltName=DNS:localhost")
     workspace.run("openssl", "req", "-new", "-x509", *engine, *named, "-out", "web.pem")
-    (port,) = free_ports(1)
+    (port,) = reserved_ports(1)
     serving = ("openssl", "s_server", *engine, "-cert", "web.pem", "-accept", f"127.0.0.1:{port}", "-www")
     trusting = ssl.create_default_context(cafile=str(workspace.directory / "web.pem"))
 

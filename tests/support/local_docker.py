@@ -17,7 +17,7 @@ from types import SimpleNamespace
 from testcontainers.core.config import ConnectionMode
 
 from hsm_pool.node.process_control.processes import with_parent_death_signal
-from hsm_pool.node.provisioning.ports import free_ports
+from tests.support.reserved_ports import reserved_ports
 
 ADDRESS = "127.0.0.2"
 
@@ -29,7 +29,7 @@ class LocalContainer:
 
     def __init__(self, root: Path, environment: dict[str, str], ports: dict[str, None]) -> None:
         self.root = root
-        self.ports = dict(zip(map(int, ports), free_ports(len(ports)), strict=True))
+        self.ports = dict(zip(map(int, ports), reserved_ports(len(ports)), strict=True))
         self.variables = {
             **os.environ,
             **environment,

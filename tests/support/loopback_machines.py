@@ -21,6 +21,7 @@ from hsm_pool.node.process_control.process_facts import supervisor_process_id
 from hsm_pool.node.provisioning import ports
 from mhsm.keys.v1 import keys_pb2
 from tests.support.operated_machines import ALL, OperatedMachines, creation_commands
+from tests.support.reserved_ports import reserved_ports
 from tests.support.running_pool import RetryingPool, until
 from tests.upgrade.stored_pool import share
 
@@ -30,7 +31,7 @@ _PORTS = 12
 def creation(*options):
     """Return the commands that create the pool's directories and its officers."""
     addresses = [f"127.0.0.{index + 1}" for index in ALL]
-    return creation_commands(addresses, f"--first-port {ports.free_ports(_PORTS)[0]}", *options)
+    return creation_commands(addresses, f"--first-port {reserved_ports(_PORTS)[0]}", *options)
 
 
 def copy(source, target):

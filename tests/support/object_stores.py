@@ -27,7 +27,7 @@ from typing import Any
 import pytest
 
 from hsm_pool.common.settings import Identity
-from hsm_pool.node.provisioning.ports import free_ports
+from tests.support.reserved_ports import reserved_ports
 from tests.support.running_pool import ROOT, until
 
 BUCKET = "backups"
@@ -167,7 +167,7 @@ def azurite(directory: Path, identity: Identity | None = None) -> Iterator[Azuri
     program = shutil.which("azurite-blob") or (str(local_install) if local_install.exists() else None)
     if program is None or shutil.which("node") is None:
         pytest.skip("azurite is not on this machine")
-    (port,) = free_ports(1)
+    (port,) = reserved_ports(1)
     key = base64.b64encode(secrets.token_bytes(64)).decode()
     options = ["--blobHost", "127.0.0.1", "--blobPort", str(port), "--inMemoryPersistence"]
     options += ["--skipApiVersionCheck", "--disableTelemetry", "--silent"]

@@ -6,8 +6,9 @@ import pytest
 
 from hsm_pool.client.connection import Connection
 from hsm_pool.client.pool import Pool
-from hsm_pool.node.provisioning.ports import free_ports, own_ports
+from hsm_pool.node.provisioning.ports import own_ports
 from tests.support.gateway_client import GatewayClient
+from tests.support.reserved_ports import reserved_ports
 from tests.support.running_pool import mhsm
 from tests.upgrade.released import VERSION_1_0
 
@@ -26,7 +27,7 @@ def test_the_port_can_be_added_and_removed(program_of, tmp_path):
         )
         used = own_ports(directory)
         assert "already uses port" in mhsm(*up, f"--grpc-port={min(used)}", check=False).stderr
-        (port,) = free_ports(1, used)
+        (port,) = reserved_ports(1, used)
         assert f"gRPC with a bearer token: 127.0.0.2:{port}\n" in mhsm(*up, f"--grpc-port={port}").stdout
         token = GatewayClient(directory).token("https://managedhsm.azure.net")
         for host in ("127.0.0.1", "127.0.0.2"):

@@ -22,11 +22,11 @@ from hsm_pool.client.pool import Pool
 from hsm_pool.client.tokens import development_token
 from hsm_pool.data_directory import development_client
 from hsm_pool.errors import PermissionDenied, Unauthenticated
-from hsm_pool.node.provisioning.ports import free_ports
 from mhsm.secrets.v1 import secrets_pb2, secrets_pb2_grpc
 from tests.support.every_method import SERVICES, WATCH, described_methods, outcome
 from tests.support.fabric_access import Fabric
 from tests.support.gateway_client import GatewayClient
+from tests.support.reserved_ports import reserved_ports
 from tests.support.running_pool import mhsm, until
 from tests.support.stock_grpc import FOUR_BYTES, OWN_CONNECTION, RANDOM, SECONDS
 
@@ -37,7 +37,7 @@ ADDRESS = "127.0.0.2"
 
 class Port:
     def __init__(self, make_pool, exported):
-        (number,) = free_ports(1)
+        (number,) = reserved_ports(1)
         options = ("--activate", f"--listen={ADDRESS}", f"--grpc-port={number}", f"--export-ca={exported}")
         self.pool = make_pool(attended=False, options=options)
         self.endpoint, self.ca_file = f"{ADDRESS}:{number}", exported / "mhsm-ca.crt"

@@ -16,8 +16,8 @@ import pytest
 import yaml
 
 from hsm_pool.node import readiness
-from hsm_pool.node.provisioning import ports
 from tests.support.loopback_machines import ALL, LoopbackMachines
+from tests.support.reserved_ports import reserved_ports
 from tests.support.running_pool import ROOT, until
 
 pytestmark = [pytest.mark.full, pytest.mark.slow, pytest.mark.needs("prometheus")]
@@ -137,7 +137,7 @@ def prometheus(directory, targets):
     config["scrape_configs"][0]["static_configs"] = [{"targets": targets}]
     (directory / "prometheus.yml").write_text(yaml.safe_dump(config))
     shutil.copy(RULES, directory)
-    endpoint = f"127.0.0.1:{ports.free_ports(1)[0]}"
+    endpoint = f"127.0.0.1:{reserved_ports(1)[0]}"
 
     def query(expression):
         with closing(http.client.HTTPConnection(endpoint, timeout=60)) as connection:

@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 from hsm_pool.node.etcd import etcd_binary
-from hsm_pool.node.provisioning import ports
+from tests.support.reserved_ports import reserved_ports
 from tests.support.running_pool import ROOT, until
 
 pytestmark = [pytest.mark.full, pytest.mark.slow, pytest.mark.needs("kubernetes")]
@@ -56,7 +56,7 @@ class Cluster:
 
 @pytest.fixture
 def cluster(tmp_path):
-    store_port, peer_port, api_port = ports.free_ports(3)
+    store_port, peer_port, api_port = reserved_ports(3)
     store = f"http://127.0.0.1:{store_port}"
     token = secrets.token_hex()
     (tmp_path / "tokens.csv").write_text(f"{token},test,1,system:masters\n")

@@ -15,7 +15,6 @@ from pathlib import Path
 import pytest
 
 from hsm_pool.client.waiting import attempts
-from hsm_pool.node.provisioning.ports import free_ports
 from tests.support.fabric_access import Fabric, mhsm_fabric
 from tests.support.gateway_client import GatewayClient
 from tests.support.grpc_examples import (
@@ -28,6 +27,7 @@ from tests.support.grpc_examples import (
     sign_and_verify,
     traffic,
 )
+from tests.support.reserved_ports import reserved_ports
 from tests.support.running_pool import mhsm, until
 
 pytestmark = [pytest.mark.needs("grpc"), pytest.mark.pool, pytest.mark.slow, pytest.mark.full]
@@ -66,7 +66,7 @@ def patchable(make_pool, officers, exported, tmp_path_factory):
     mhsm("firmware", "new-repository", "--output", repository, "--keys-output", keys)
     mhsm("firmware", "build", "--version", "1", "--security-version", "1", "--output", image)
     mhsm("firmware", "publish", "--repository", repository, "--image", image, "--keys", keys)
-    one_port = (f"--grpc-port={free_ports(1)[0]}", f"--export-ca={exported}")
+    one_port = (f"--grpc-port={reserved_ports(1)[0]}", f"--export-ca={exported}")
     pool = make_pool(attended=True, options=("--testing", "--firmware-repository", repository, *one_port))
     pool.activate(officers, 2)
     return pool

@@ -13,9 +13,9 @@ import pytest
 
 from hsm_pool.client.tokens import NoIssuer
 from hsm_pool.errors import OperationNotPermitted
-from hsm_pool.node.provisioning.ports import free_ports
 from hsm_pool.tools.external_key_manager.pool_side import NotConnected, PoolSide
 from hsm_pool.tools.external_key_manager.server import ExternalKeyManager
+from tests.support.reserved_ports import reserved_ports
 from tests.support.rest_client import Reply, RestClient, allow_ekm
 from tests.support.retries import report_retry
 from tests.support.running_pool import RunningPool, TestOfficer, mhsm, until
@@ -30,7 +30,7 @@ ALGORITHM = "A256KWP"
 def listener() -> Iterator[socket.socket]:
     """Reserve the external key manager's port until it starts, because new pools search for free ports."""
     with socket.socket() as held:
-        held.bind(("127.0.0.1", free_ports(1)[0]))
+        held.bind(("127.0.0.1", reserved_ports(1)[0]))
         yield held
 
 

@@ -22,7 +22,6 @@ from hsm_pool.client.connection import NoClient
 from hsm_pool.client.locations import open_location
 from hsm_pool.client.payment import PaymentAdmin, PaymentHost
 from hsm_pool.client.transport.channels import credentials
-from hsm_pool.node.provisioning.ports import free_ports
 from hsm_pool.partition.payment import approvals, limits
 from hsm_pool.partition.payment.crypto.ciphers import tdes, xor
 from hsm_pool.partition.payment.lmks import KeyBlockLmk
@@ -33,6 +32,7 @@ from tests.integration.payment import vectors
 from tests.integration.payment.hsm import ACCOUNT, ACTIVITIES, PAN, Hsm, iso_0
 from tests.integration.payment.requests import KEYS, PIN, valid_requests
 from tests.support.process_memory import read_memory, scan_process
+from tests.support.reserved_ports import reserved_ports
 from tests.support.retries import report_retry
 from tests.support.running_pool import ROOT, TestOfficer, mhsm, until
 
@@ -79,7 +79,7 @@ def exchange(pool, request, **options):
 
 @pytest.fixture(scope="module")
 def pool(make_pool):
-    (port,) = free_ports(1)
+    (port,) = reserved_ports(1)
     pool = make_pool(
         attended=False, options=("--activate", "--testing", "--payment", "--payment-plain-port", str(port))
     )

@@ -8,6 +8,7 @@ from hsm_pool.cli.common.exit_codes import Failure
 from hsm_pool.cli.pool.up.up_options import PaymentOptions
 from hsm_pool.node.provisioning import payment_settings, ports
 from hsm_pool.node.provisioning.layout import NewPool, provision
+from tests.support.reserved_ports import reserved_ports
 from tests.support.up_options import save
 
 
@@ -15,7 +16,7 @@ def test_the_options_are_stored_changed_and_rejected(tmp_path):
     directory = tmp_path / "pool"
     provision(directory, NewPool(attended=False, recoverable_days=90, etcd_binary="etcd"))
     before = ports.own_ports(directory)
-    (free,) = ports.free_ports(1, before)
+    (free,) = reserved_ports(1, before)
     for given, message in (
         (PaymentOptions(payment_port=free), "need --payment"),
         (PaymentOptions(payment=True, payment_port=min(before)), "already uses"),

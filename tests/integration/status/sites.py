@@ -10,9 +10,9 @@ from contextlib import ExitStack, contextmanager
 
 from hsm_pool.node.etcd.etcd_binary import find_etcd
 from hsm_pool.node.process_control.process_facts import supervisor_process_id
-from hsm_pool.node.provisioning import ports
 from hsm_pool.tools.chaos.on_hosts import PoolOnHosts
 from tests.support.loopback_machines import ALL, LoopbackMachines, copy
+from tests.support.reserved_ports import reserved_ports
 from tests.support.running_pool import ROOT, until
 from tests.upgrade.stored_pool import share
 
@@ -64,7 +64,7 @@ class ThreeMachines(LoopbackMachines):
         (self.home / "hsm").rename(self.home / "lost")
         line = re.sub(r"HOST_(\d)", r"127.0.0.1\1", " ".join(command))
         line = line.replace("DIRECTORY_OF_MACHINE_", "lost/machine-").replace("DATA_DIRECTORY", "lost/pool")
-        new = f"hsm --first-port {ports.free_ports(12)[0]}" if self.has_machines else "hsm/pool"
+        new = f"hsm --first-port {reserved_ports(12)[0]}" if self.has_machines else "hsm/pool"
         self.run(line.replace("NEW_DIRECTORY", new))
         self.up(*ALL)
         self.await_states("PROVISIONED")
@@ -131,7 +131,7 @@ class ExternalStore(OneMachine):
         )
         pki = self.home / "ca/machine-0/nodes/0/pki"
         store = {
-            "endpoints": [f"https://127.0.0.1:{ports.free_ports(2)[0]}"],
+            "endpoints": [f"https://127.0.0.1:{reserved_ports(2)[0]}"],
             "ca_file": f"{pki}/store-client-trusted.crt",
             "certificate_file": f"{pki}/store-client.crt",
             "key_file": f"{pki}/store-client.key",

@@ -35,6 +35,7 @@ from tests.integration.cli.rejected_commands.variants import (
 from tests.selection import full_only
 from tests.support.command_tree import command_names
 from tests.support.file_damage import start_without_processes
+from tests.support.reserved_ports import reserved_ports
 from tests.support.running_pool import mhsm
 
 pytestmark = pytest.mark.slow
@@ -239,7 +240,7 @@ def begin_up(tmp_path, prepare, monkeypatch):
 
     def begin(options="", lost=(), *, is_new=False):
         # The stored pool's ports are reserved, so a new pool does not draw them.
-        chosen = free if is_new else ports.free_ports(2, {*free, ports.rest_port(stored)})
+        chosen = free if is_new else reserved_ports(2, {*free, ports.rest_port(stored)})
         words = prepare([f"{cases.UP} {options}"], ports=chosen)
         if not is_new:
             shutil.copytree(stored, "pool")
