@@ -32,7 +32,7 @@ def run_valid(plan: Plan, output: Path, record_property) -> Result:
     return result
 
 
-@pytest.mark.full
+@pytest.mark.soak
 def test_two_regions_keep_their_promises(tmp_path: Path, record_property) -> None:
     result = run_valid(PLAN, tmp_path, record_property)
     for name in ("regions", "keys", "keys_in_other_region"):

@@ -83,14 +83,16 @@ def findings(result):
 
 @pytest.mark.sampled
 @pytest.mark.parametrize("client", BOTH)
-def test_a_correct_client_gets_no_failure_and_no_warning(machine, client):
-    result = sweep(machine, client, "none")
+def test_a_correct_client_gets_no_failure_and_no_warning(machine, client, soak):
+    """The whole sweep takes five minutes, so --full has only the faults at one request."""
+    result = sweep(machine, client, "none", *(() if soak else ("--request", "KeySign new")))
     assert findings(result) == {}
     assert result["verdict"] == "valid"
     second_requests = {
         case["request"].partition(" after ")[0] for case in result["cases"] if case["first_fault"]
     }
-    assert second_requests >= {PASSWORD, "KeyCreate new", "KeySign new", "KeyDelete new", OBSOLETE}
+    further = {PASSWORD, "KeyCreate new", OBSOLETE} if soak else set()
+    assert second_requests >= {"KeySign new", "KeyDelete new", *further}
 
 
 @pytest.mark.sampled("client", count=3)

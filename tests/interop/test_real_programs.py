@@ -10,7 +10,7 @@ from tests.interop.example_runner import TIMEOUT_SECONDS, results, run_examples
 from tests.support.running_pool import ROOT
 
 _SMALL = ("sops", "cosign", "vault")
-_TWO_POOLS = (pytest.mark.full, pytest.mark.pool(count=2))
+_TWO_POOLS = (pytest.mark.full, pytest.mark.pool(count=2), pytest.mark.sampled(count=2))
 """For the examples that create a Managed HSM or a region."""
 _LONG = (pytest.mark.full, pytest.mark.sampled)
 """For the groups that wait several minutes for Terraform's provider. --full runs one, and --soak both."""

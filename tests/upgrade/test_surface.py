@@ -117,6 +117,7 @@ def test_the_released_pytest_options_are_listed_as_public(program_of: Callable[.
 
 
 @pytest.mark.full
+@pytest.mark.sampled(count=5)
 @pytest.mark.parametrize("writer", [*RELEASES[:-1], WITH_POLICY], ids=lambda release: release.commit)
 def test_the_stored_messages_of_earlier_releases_remain(
     surfaces: Surfaces, program_of: Callable[..., Program], writer: Release

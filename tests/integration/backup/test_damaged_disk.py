@@ -99,6 +99,7 @@ def damage(content, structure, draw):
     return f"{kind} at {position}", bytes(changed)
 
 
+@pytest.mark.sampled("database", "is_log_complete")
 @pytest.mark.parametrize("database", ["current", "earlier"])
 @pytest.mark.parametrize("is_log_complete", [True, False], ids=["complete log", "partial log"])
 def test_no_damage_is_a_silent_rollback(member, tmp_path, seed, database, is_log_complete):

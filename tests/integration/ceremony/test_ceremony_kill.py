@@ -165,6 +165,7 @@ def test_recovery_in_a_new_pool(
     found.down()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", ["unlock", "unlock-azure-shares", "restore-blob"])
 def test_unlock(participants: Participants, seed: int, name: str) -> None:
     """G1, G4: the pool stays locked until the last share; then nothing is lost."""

@@ -83,7 +83,7 @@ def active_pool(make_pool: Callable[..., RunningPool]) -> RunningPool:
 
 @pytest.mark.pool
 @pytest.mark.slow
-@pytest.mark.sampled("kind", "steps")
+@pytest.mark.sampled("steps")
 @pytest.mark.parametrize(
     ("kind", "down", "steps"),
     [

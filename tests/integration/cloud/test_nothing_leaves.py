@@ -83,6 +83,7 @@ def test_mhsm_run_stops_a_leak_but_not_local_servers(tmp_path, seed):
 @pytest.mark.full
 @pytest.mark.timeout(900)
 @pytest.mark.needs("go", "java", "javascript")
+@pytest.mark.sampled(count=2)
 @pytest.mark.parametrize(
     ("user", "prefix", "listen"),
     [
@@ -107,7 +108,7 @@ def test_every_client_route_destination_and_port(tmp_path, seed, user, prefix, l
 
 @pytest.mark.full
 @pytest.mark.timeout(600)
-@pytest.mark.sampled("user", "prefix", "options")
+@pytest.mark.sampled("user")
 @pytest.mark.parametrize("user", ["ordinary", pytest.param("root", marks=needs_mounts)])
 @pytest.mark.parametrize(
     ("prefix", "options", "expected"),

@@ -154,7 +154,7 @@ def test_a_lost_store_is_replaced_and_the_repair_is_recorded(site):
 
 
 @full_only
-@pytest.mark.sampled("site", "first")
+@pytest.mark.sampled
 @pytest.mark.parametrize("site", ["OneMachine", "ThreeMachines"], indirect=True)
 @pytest.mark.parametrize("first", [lose_store, damage_counter])
 def test_an_attended_pool_loses_each_disk_in_turn(site, first):

@@ -90,7 +90,7 @@ def assert_programs_outlast(site, fault, has_settled):
                 assert oldest_token(new()) > began + TOKEN_SECONDS
 
 
-@pytest.mark.sampled("fault")
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("fault", "machine"), [("off", 0), ("off", 1), ("off", 2), ("drained", 0), ("isolated", 0)]
 )

@@ -130,7 +130,7 @@ def await_verdict(machines):
     return until(verdict, 60, machines.status)
 
 
-@pytest.mark.sampled("etcd", count=3)
+@pytest.mark.sampled(count=2)
 @pytest.mark.parametrize(("etcd", "moment", "target", "way"), CASES)
 def test_damage_costs_at_most_one_member(machines_with, etcd, moment, target, way):
     with machines_with(etcd) as machines, machines.checking_writes():

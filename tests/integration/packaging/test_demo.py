@@ -83,6 +83,7 @@ def test_the_demo_fails_if_the_patch_does(tmp_path, monkeypatch, capsys):
     assert re.search(r"demo: mhsm fabric patch: .*halted", output.err), output.err
 
 
+@pytest.mark.soak  # a mutant, which only the demo's last step finds
 def test_the_demo_fails_if_the_recovery_loses_a_key(monkeypatch, capsys):
     restore = AttendedPool.restore
 

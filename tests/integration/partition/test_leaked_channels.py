@@ -30,7 +30,7 @@ def limited_pool(tmp_path, limit):
         mhsm("down", "--data-dir", str(directory), check=False)
 
 
-@pytest.mark.sampled("limit", "kind")
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("limit", "kind", "count"),
     [

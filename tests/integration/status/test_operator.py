@@ -42,7 +42,7 @@ def prepared(parent, incident):
     return sites.prepared(parent, getattr(sites, incident.site), attended=incident.attended)
 
 
-@pytest.mark.sampled("incident.site", "incident.attended", count=8)
+@pytest.mark.sampled("incident.site", "incident.attended")
 @pytest.mark.parametrize(
     "incident", [pytest.param(each, marks=list(marks_of(each)), id=str(each)) for each in SINGLES]
 )

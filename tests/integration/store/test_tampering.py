@@ -367,7 +367,7 @@ def repair(scenario: Scenario) -> None:
     scenario.pool.await_states(["SERVING"] * 3)
 
 
-@pytest.mark.sampled(count=6)
+@pytest.mark.sampled(count=3)
 @pytest.mark.parametrize(
     ("tamper", "words"),
     [CASES[0], *(full_only(*case) for case in CASES[1:])],

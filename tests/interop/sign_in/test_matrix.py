@@ -136,6 +136,7 @@ def probes(pool, tmp_path_factory):
     return Probes(pool, tmp_path_factory)
 
 
+@pytest.mark.sampled("language", "options")
 @pytest.mark.parametrize("options", MATRIX, ids=lambda options: options or "plain")
 @pytest.mark.parametrize("language", LANGUAGES)
 def test_the_vault_sees_the_expected_principal(probes, language, options):

@@ -47,6 +47,7 @@ def behind_slow_links(servers, latency, stack):
 
 
 @pytest.mark.slow
+@pytest.mark.sampled("latency", "kind")
 @pytest.mark.parametrize("latency", [0.6, full_only(1.5)])
 @pytest.mark.parametrize("kind", ["read", *map(full_only, list(CALLS)[1:])])
 def test_a_new_client_connects_over_a_slow_link(servers, product_limits, open_client, kind, latency):

@@ -46,7 +46,7 @@ def check(site: Site, state: State, api: str) -> None:
     assert {name for name, grant in grants.items() if site.is_served(grant.use)} == errors.keys()
 
 
-@pytest.mark.sampled("state", "api")
+@pytest.mark.sampled("api", count=8)
 @pytest.mark.parametrize(("state", "api"), CASES)
 def test_a_revocation_works_or_the_object_cannot_be_used(testing_api_pool, tmp_path, state, api):
     with contextlib.closing(Site(testing_api_pool, tmp_path)) as site:

@@ -160,7 +160,7 @@ def test_a_sample(parent, seed):
 
 @pytest.mark.full
 @pytest.mark.independent
-@pytest.mark.sampled("case.site", "case.count", count=4)
+@pytest.mark.sampled("case.site")
 @pytest.mark.parametrize("case", CASES, ids=str)
 def test_a_procedure(parent, case, seed):
     run_case(parent, case, seed)

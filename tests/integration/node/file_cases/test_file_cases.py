@@ -71,7 +71,7 @@ def test_a_sample(parent, seed):
 @pytest.mark.slow
 @pytest.mark.full
 @pytest.mark.timeout(900)
-@pytest.mark.sampled("case.file.pool", "case.way", "case.is_running")
+@pytest.mark.sampled("case.is_running", count=3)
 @pytest.mark.parametrize("case", CASES, ids=str)
 def test_each_case(parent, case, seed):
     print(case, run_case(parent, case, seed))

@@ -52,7 +52,7 @@ def name_of(value):
     return len(value) if isinstance(value, set) else value
 
 
-@pytest.mark.sampled("beginning", "machines", count=10)
+@pytest.mark.sampled("beginning", "machines", count=9)
 @pytest.mark.parametrize(
     ("beginning", "machines", "bounds", "expected"),
     [*GATE, *(pytest.param(*case, marks=pytest.mark.full) for case in FULL)],

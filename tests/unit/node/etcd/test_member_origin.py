@@ -120,6 +120,7 @@ def test_a_member_does_not_start_with_the_result_of_a_procedure(nodes, tmp_path)
 @pytest.mark.full
 @pytest.mark.slow
 @pytest.mark.needs("etcdctl")
+@pytest.mark.sampled
 def test_replacements_leave_every_other_member_able_to_start(nodes):
     """The files are read while the members run, so they are as a kill at that moment would leave them."""
     own = nodes.member(0)

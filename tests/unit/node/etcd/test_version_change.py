@@ -70,6 +70,7 @@ def is_accepted(pool, binary):
 
 @pytest.mark.full
 @pytest.mark.needs("etcd-versions")
+@pytest.mark.sampled("opens", count=6)
 @pytest.mark.parametrize(
     ("history", "opens"),
     [
