@@ -79,7 +79,7 @@ def refuses_connections(endpoint):
     return False
 
 
-@pytest.mark.parametrize("seconds", [2, pytest.param(60, marks=pytest.mark.full)])
+@pytest.mark.parametrize("seconds", [2, pytest.param(60, marks=pytest.mark.soak)])
 @pytest.mark.usefixtures("chaos")
 def test_a_killed_partition_stays_dead_while_clients_work(testing_pool, seconds):
     directory = testing_pool.directory
