@@ -45,13 +45,14 @@ def read(document: object, *, by_id: bool) -> KeySet:
     Raises:
         InvalidField: The document is not a key set.
     """
-    if not isinstance(document, dict) or not isinstance(document.get("keys"), list):
+    items = document.get("keys") if isinstance(document, dict) else None
+    if not isinstance(items, list) or (items and not any(isinstance(item, dict) for item in items)):
         raise InvalidField(
             'a key set must be a JSON object whose field "keys" is a list of keys', field="keys"
         )
     found = KeySet([], [])
     first_with_id: dict[str, tuple[JsonFields, SigningKey]] = {}
-    for index, item in enumerate(document["keys"]):
+    for index, item in enumerate(items):
         if not isinstance(item, dict):
             found.errors.append(InvalidField(f"keys[{index}] must be an object", field=f"keys[{index}]"))
             continue
