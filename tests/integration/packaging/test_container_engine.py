@@ -256,6 +256,8 @@ def test_three_containers_lose_no_key_in_a_patch_a_kill_and_a_network_cut(
     for name, wanted in limits.items():  # root cannot raise its hard limits on every machine
         allowed = resource.getrlimit(getattr(resource, f"RLIMIT_{name.upper()}"))[1]
         limits[name] = wanted if allowed == resource.RLIM_INFINITY else min(wanted, allowed)
+    # Three self-tests share the cores with another pool, and have exceeded the default limit on a busy host.
+    deployment["x-machine"]["environment"]["MHSM_START_TIMEOUT"] = "300"
     (tmp_path / "compose.yaml").write_text(yaml.safe_dump(deployment))
     shutil.chown(tmp_path, 1234)
     section = tutorials.section((ROOT / "deploy/README.md").read_text(), "Compose")
