@@ -54,6 +54,7 @@ def test_planted_bugs_are_found_at_their_requests(machine, client, soak):
 
 @pytest.mark.full
 @pytest.mark.longer_with_soak
+@pytest.mark.sampled
 @pytest.mark.parametrize(("client", "warnings"), [("grpc_stub", 0), ("azure_sdk", 2)])
 def test_corrected_programs_pass(machine, client, warnings, soak):
     """The SDK repeats a write whose response was lost. With a request ID, gRPC does not."""

@@ -10,10 +10,10 @@ from tests.interop.example_runner import TIMEOUT_SECONDS, results, run_examples
 from tests.support.running_pool import ROOT
 
 _SMALL = ("sops", "cosign", "vault")
-_TWO_POOLS = (pytest.mark.full, pytest.mark.pool(count=2), pytest.mark.sampled(count=2))
+_SCENARIO = (pytest.mark.full, pytest.mark.sampled(count=5))
+"""For the examples that show a feature with az, Terraform or Python. The others show a language or a tool."""
+_TWO_POOLS = (*_SCENARIO, pytest.mark.pool(count=2))
 """For the examples that create a Managed HSM or a region."""
-_LONG = (pytest.mark.full, pytest.mark.sampled)
-"""For the groups that wait several minutes for Terraform's provider. --full runs one, and --soak both."""
 EXAMPLES = [
     pytest.param(("python", "node"), marks=pytest.mark.needs("python-sdk", "javascript")),
     pytest.param(
@@ -25,20 +25,18 @@ EXAMPLES = [
         ("spring-boot", "jarsigner"),
         marks=[pytest.mark.full, pytest.mark.needs("examples/spring-boot", "examples/jarsigner")],
     ),
-    pytest.param(("rotation-handler",), marks=[pytest.mark.full, pytest.mark.needs("az", "python-sdk")]),
+    pytest.param(("rotation-handler",), marks=[*_SCENARIO, pytest.mark.needs("az", "python-sdk")]),
     pytest.param(
         ("diagnostic-logs", str(ROOT / "tests/interop/diagnostic_settings")),
         id="diagnostic-logs",
-        marks=[pytest.mark.full, pytest.mark.needs("az", "azurite", "terraform")],
+        marks=[*_SCENARIO, pytest.mark.needs("az", "azurite", "terraform")],
     ),
-    pytest.param(("storage-key",), marks=[pytest.mark.full, pytest.mark.needs("az", "azurite")]),
-    pytest.param(("sql-protector",), marks=[pytest.mark.full, pytest.mark.needs("az")]),
-    pytest.param(
-        ("kubernetes",), marks=[pytest.mark.full, pytest.mark.needs("az", "python-sdk", "kubernetes")]
-    ),
-    pytest.param(("information-protection",), marks=[pytest.mark.full, pytest.mark.needs("az")]),
-    pytest.param(("az-rbac",), marks=[pytest.mark.full, pytest.mark.needs("az")]),
-    pytest.param(("az-web-app",), marks=[pytest.mark.full, pytest.mark.needs("az")]),
+    pytest.param(("storage-key",), marks=[*_SCENARIO, pytest.mark.needs("az", "azurite")]),
+    pytest.param(("sql-protector",), marks=[*_SCENARIO, pytest.mark.needs("az")]),
+    pytest.param(("kubernetes",), marks=[*_SCENARIO, pytest.mark.needs("az", "python-sdk", "kubernetes")]),
+    pytest.param(("information-protection",), marks=[*_SCENARIO, pytest.mark.needs("az")]),
+    pytest.param(("az-rbac",), marks=[*_SCENARIO, pytest.mark.needs("az")]),
+    pytest.param(("az-web-app",), marks=[*_SCENARIO, pytest.mark.needs("az")]),
     pytest.param(("bicep",), marks=[pytest.mark.full, pytest.mark.needs("az", "bicep")]),
     pytest.param(("az",), marks=[*_TWO_POOLS, pytest.mark.needs("az", "azurite")]),
     pytest.param(("disaster-recovery",), marks=[*_TWO_POOLS, pytest.mark.needs("az", "azurite")]),
@@ -47,7 +45,7 @@ EXAMPLES = [
     pytest.param(
         ("--parallel", "azure-policy", "terraform-encryption"),
         id="azure-policy-terraform-encryption",
-        marks=[*_LONG, pytest.mark.needs("terraform", "az", "bicep")],
+        marks=[*_SCENARIO, pytest.mark.needs("terraform", "az", "bicep")],
     ),
     # These mostly wait for the provider's polls. Two of them create a Managed HSM.
     pytest.param(
@@ -59,7 +57,7 @@ EXAMPLES = [
             str(ROOT / "tests/interop/recorded_types"),
         ),
         id="terraform",
-        marks=[*_LONG, pytest.mark.pool(count=3), pytest.mark.needs("terraform")],
+        marks=[*_SCENARIO, pytest.mark.pool(count=3), pytest.mark.needs("terraform")],
     ),
 ]
 """The arguments of the script. Each group shares one pool."""

@@ -50,7 +50,7 @@ def test_a_sample_of_actions_ends_as_in_the_table(state, only):
 
 @on_pools
 @pytest.mark.full
-@pytest.mark.sampled(count=2)
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "state", [pytest.param(name, marks=pytest.mark.pool(count=1 + ("regions" in name))) for name in STATES]
 )
