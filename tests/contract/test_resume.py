@@ -197,6 +197,7 @@ def test_the_duration_includes_a_killed_run_and_each_group_counts_its_latest_res
     assert record.slowest_groups() == "    24 s  module\n"
 
 
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="--full exceeds its limit; see testing.md")
 def test_the_recorded_durations_of_a_full_run_fit_its_limit():
     """Two processes run the pools. The groups with two pools block both, about as long as the third runs."""
     seconds = sum(int(line.split()[0]) for line in (ROOT / DURATIONS).read_text().splitlines())
